@@ -1,34 +1,95 @@
-/**
- * Like `Client.mirror`, but retries after every error, and calls `login` whenever the server asks for a login.
- * @param {string | string[]} endpoints A ws:// or wss:// endpoint selects a WebSocket, as the option `socket` does.
- * @param {Names} folder
- * @param {{keys?: Names, match?: Names, login?: () => Login | Promise<Login>, signal?: AbortSignal, socket?: boolean}} options
- * @returns {AsyncGenerator<State>}
- */
-export function mirror(endpoints: string | string[], folder: Names, { keys, match, login, signal, socket }?: {
-    keys?: Names;
-    match?: Names;
-    login?: () => Login | Promise<Login>;
-    signal?: AbortSignal;
-    socket?: boolean;
-}): AsyncGenerator<State>;
-export class RevgateError extends Error {
-    /** @param {Problem} problem */
-    constructor({ status, code, detail, failed }: Problem);
+export type Value = string | Uint8Array;
+export type Names = string | string[];
+export type Entry = {
+    key: string;
+    value: Value;
+    revision: number;
+    created: number;
+    version: number;
+    lease?: string;
+};
+export type PutOptions = {
+    ifRevision?: number;
+    ttl?: number;
+};
+export type Condition = {
+    key: string;
+} & ({
+    revision: number;
+} | {
+    value: Value;
+} | {
+    exists: boolean;
+});
+export type Step = {
+    put: string;
+    value: Value;
+    ttl?: number;
+    lease?: string;
+} | {
+    delete: string;
+} | {
+    get: string;
+} | {
+    add: string;
+    value: number | bigint;
+    ttl?: number;
+};
+export type Committed = {
+    revision: number;
+    results: (Partial<Entry & {
+        keys: Entry[];
+        deleted: number;
+    }> | null)[];
+};
+export type State = {
+    /**
+     * The folder at `revision`. Both maps change when you take the next state.
+     */
+    keys: ReadonlyMap<string, Value>;
+    /**
+     * The revision of each key, for `ifRevision`.
+     */
+    revisions: ReadonlyMap<string, number>;
+    /**
+     * 0 until the folder was read.
+     */
+    revision: number;
+    /**
+     * Why the store may have moved on, or null if the state is current.
+     */
+    stale: string | null;
+};
+export type Login = {
+    name: string;
+    password: string;
+};
+export type Problem = {
+    status?: number;
+    code: string;
+    detail: string;
+    failed?: Partial<Entry>[];
+};
+export declare class RevgateError extends Error {
     /** The HTTP status, or 0 without a response. */
     status: number;
     code: string;
     detail: string;
     /** The keys whose conditions did not hold, with their current revisions. */
     failed: Partial<Entry>[] | undefined;
+    /** @param {Problem} problem */
+    constructor({ status, code, detail, failed }: Problem);
 }
 /** The call has failed, and has written nothing. */
-export class Refused extends RevgateError {
+export declare class Refused extends RevgateError {
+    name: string;
 }
 /** The write may or may not have happened. */
-export class OutcomeUnknown extends RevgateError {
+export declare class OutcomeUnknown extends RevgateError {
+    name: string;
 }
-export class Client {
+export declare class Client {
+    #private;
     /**
      * @param {string | string[]} endpoints URL of a proxy, or those of the members, also separated by commas.
      * @param {{user?: string, password?: string, token?: string, tokenFile?: string, timeout?: number}} options
@@ -100,8 +161,49 @@ export class Client {
         wait?: number;
         signal?: AbortSignal;
     }): Promise<Lock>;
-    #private;
 }
+/**
+ * Like `Client.mirror`, but retries after every error, and calls `login` whenever the server asks for a login.
+ * @param {string | string[]} endpoints A ws:// or wss:// endpoint selects a WebSocket, as the option `socket` does.
+ * @param {Names} folder
+ * @param {{keys?: Names, match?: Names, login?: () => Login | Promise<Login>, signal?: AbortSignal, socket?: boolean}} options
+ * @returns {AsyncGenerator<State>}
+ */
+export declare function mirror(endpoints: string | string[], folder: Names, { keys, match, login, signal, socket }?: {
+    keys?: Names;
+    match?: Names;
+    login?: () => Login | Promise<Login>;
+    signal?: AbortSignal;
+    socket?: boolean;
+}): AsyncGenerator<State>;
+export type Attempt = (url: string, token: string, signal: AbortSignal) => Promise<any>;
+export type Exchange = {
+    method?: string;
+    body?: string;
+    ifRevision?: number;
+    field?: string;
+};
+export type Rules = {
+    isRead?: boolean;
+    /**
+     * True for a write that takes effect at most once, however often it is sent.
+     */
+    isRepeatable?: boolean;
+    /**
+     * True for a renewal or a release, which passes the queue of other calls.
+     */
+    isUrgent?: boolean;
+    /**
+     * Runs before each attempt, and writes nothing.
+     */
+    prepare?: Attempt;
+    timeoutMs?: number;
+    /**
+     * Time for one attempt. With `prepare`, it grows after each timeout.
+     */
+    shareMs?: number;
+    signal?: AbortSignal;
+};
 export type Held = {
     /**
      * Writes another value.
@@ -132,110 +234,4 @@ export type Lock = {
      */
     transaction: Client["transaction"];
     release: () => Promise<void>;
-};
-/**
- * Text, or bytes if the value is not UTF-8.
- */
-export type Value = string | Uint8Array;
-export type Names = string | string[];
-export type Entry = {
-    key: string;
-    value: Value;
-    revision: number;
-    created: number;
-    version: number;
-    lease?: string;
-};
-/**
- * With `ifRevision: 0`, the key must not exist.
- */
-export type PutOptions = {
-    ifRevision?: number;
-    ttl?: number;
-};
-export type Condition = {
-    key: string;
-} & ({
-    revision: number;
-} | {
-    value: Value;
-} | {
-    exists: boolean;
-});
-export type Step = {
-    put: string;
-    value: Value;
-    ttl?: number;
-    lease?: string;
-} | {
-    delete: string;
-} | {
-    get: string;
-} | {
-    add: string;
-    value: number | bigint;
-    ttl?: number;
-};
-export type Committed = {
-    revision: number;
-    results: (Partial<Entry & {
-        keys: Entry[];
-        deleted: number;
-    }> | null)[];
-};
-export type State = {
-    /**
-     * The folder at `revision`. Both maps change when you take the next state.
-     */
-    keys: ReadonlyMap<string, Value>;
-    /**
-     * The revision of each key, for `ifRevision`.
-     */
-    revisions: ReadonlyMap<string, number>;
-    /**
-     * 0 until the folder was read.
-     */
-    revision: number;
-    /**
-     * Why the store may have moved on, or null if the state is current.
-     */
-    stale: string | null;
-};
-export type Login = {
-    name: string;
-    password: string;
-};
-export type Problem = {
-    status?: number;
-    code: string;
-    detail: string;
-    failed?: Partial<Entry>[];
-};
-export type Attempt = (url: string, token: string, signal: AbortSignal) => Promise<any>;
-export type Exchange = {
-    method?: string;
-    body?: string;
-    ifRevision?: number;
-    field?: string;
-};
-export type Rules = {
-    isRead?: boolean | undefined;
-    /**
-     * True for a write that takes effect at most once, however often it is sent.
-     */
-    isRepeatable?: boolean | undefined;
-    /**
-     * True for a renewal or a release, which passes the queue of other calls.
-     */
-    isUrgent?: boolean | undefined;
-    /**
-     * Runs before each attempt, and writes nothing.
-     */
-    prepare?: Attempt | undefined;
-    timeoutMs?: number | undefined;
-    /**
-     * Time for one attempt. With `prepare`, it grows after each timeout.
-     */
-    shareMs?: number | undefined;
-    signal?: AbortSignal | undefined;
 };

@@ -1316,7 +1316,7 @@ class _Socket:
     def receive(self, buffer: Any) -> int:
         return self._block(lambda: self.raw.recv_into(buffer))
 
-    def makefile(self, _mode: str) -> io.BufferedReader[_Reader]:
+    def makefile(self, _mode: str) -> io.BufferedReader:
         return io.BufferedReader(_Reader(self))
 
     def close(self) -> None:
