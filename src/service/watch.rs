@@ -290,9 +290,9 @@ impl WatchSession {
         if self.waiting.is_empty() { self.stream.peek() } else { (0, true) }
     }
 
-    /// Returns true if the last live events did not fit into the queue of the stream.
-    pub(crate) fn has_fallen_behind(&self) -> bool {
-        self.stream.has_fallen_behind()
+    /// Returns true if the last live events of a watch did not fit into the queue of the stream.
+    pub(crate) fn has_fallen_behind(&self, watch_id: i64) -> bool {
+        self.stream.has_fallen_behind(watch_id)
     }
 
     /// Polls for the next response. Returns `None` when the member shuts down, or when it has ended the stream for the

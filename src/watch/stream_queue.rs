@@ -51,8 +51,8 @@ pub(super) struct Queue {
     borrowed_bytes_max: usize,
     /// Time of the first live events that were queued since the client took a delivery.
     unread_since: Option<Instant>,
-    /// True if the last live events did not fit.
-    pub(super) has_fallen_behind: bool,
+    /// Ids of the watches whose last live events did not fit.
+    pub(super) fallen_behind: HashSet<i64>,
     pending_events: IntGauge,
     buffered_bytes: IntGauge,
     /// Highest header revision so far. Header revisions of a stream never decrease.
@@ -94,7 +94,7 @@ impl StreamQueue {
             bytes_max,
             borrowed_bytes_max,
             unread_since: None,
-            has_fallen_behind: false,
+            fallen_behind: HashSet::new(),
             pending_events: metrics.pending_events_total.clone(),
             buffered_bytes: metrics.watch_buffered_bytes.clone(),
             header: 0,
@@ -133,8 +133,11 @@ impl Queue {
         }
         let bytes_max = self.bytes_max_for(events, applied_at);
         let fits = self.fits(events.bytes, bytes_max);
-        if applied_at.is_some() {
-            self.has_fallen_behind = !fits;
+        match applied_at {
+            Some(_) if !fits => _ = self.fallen_behind.insert(key.id),
+            // A removal would hash the id even if the set is empty.
+            Some(_) if !self.fallen_behind.is_empty() => _ = self.fallen_behind.remove(&key.id),
+            _ => {}
         }
         if !fits {
             return false;
@@ -234,6 +237,7 @@ impl Queue {
     ) -> Option<Option<Waker>> {
         let bytes = self.watches.get(&key.id).filter(|watch| watch.serial == key.serial)?.memory.amount();
         self.watches.remove(&key.id);
+        self.fallen_behind.remove(&key.id);
         self.watches_bytes -= bytes;
         let revision = self.raise_header(header);
         let WatchKey { id: watch_id, serial } = key;

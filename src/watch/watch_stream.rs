@@ -174,9 +174,9 @@ impl WatchStream {
         queue.deliveries.front().map_or((0, true), |(delivery, bytes)| (*bytes, is_live(delivery)))
     }
 
-    /// Returns true if the last live events did not fit into the queue.
-    pub(crate) fn has_fallen_behind(&self) -> bool {
-        self.stream.queue.lock().has_fallen_behind
+    /// Returns true if the last live events of a watch did not fit into the queue.
+    pub(crate) fn has_fallen_behind(&self, watch_id: i64) -> bool {
+        self.stream.queue.lock().fallen_behind.contains(&watch_id)
     }
 
     /// Returns the next delivery, or `None` if the stream has ended. Only one task may poll a stream.

@@ -184,7 +184,9 @@ impl<E: WatchEncoder> Watch<E> {
             Delivery::Events { applied_at: Some(applied_at), events, .. } => {
                 self.note_live(*applied_at, events.memory_bytes())
             }
-            Delivery::Events { applied_at: None, events, .. } => self.note_history(events.memory_bytes()),
+            Delivery::Events { applied_at: None, watch_id, events, .. } => {
+                self.note_history(*watch_id, events.memory_bytes())
+            }
             _ => {}
         }
         let text = self.encoder.encode(&self.session, delivery)?;
@@ -207,10 +209,10 @@ impl<E: WatchEncoder> Watch<E> {
     }
 
     /// Reports history as late only if the member has made a live watch fall behind.
-    fn note_history(&mut self, bytes: usize) {
+    fn note_history(&mut self, watch_id: i64, bytes: usize) {
         self.must_yield = true;
         let may_be_late =
-            self.session.has_fallen_behind() && !self.lag.as_ref().is_some_and(|lag| lag.is_client_slow());
+            self.session.has_fallen_behind(watch_id) && !self.lag.as_ref().is_some_and(|lag| lag.is_client_slow());
         let is_late = may_be_late && self.update_lag(None, Duration::ZERO, Instant::now());
         let pacer = &self.connection.api().services.core.write_pacer;
         if is_late { pacer.report_late(bytes) } else { pacer.report_resumed(bytes) }

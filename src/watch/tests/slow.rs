@@ -217,10 +217,28 @@ fn burst_of(rig: &mut Rig, count: usize, value_bytes: usize, applied_at: Instant
 #[test]
 fn a_stream_borrows_for_a_burst_up_to_its_limit() {
     let (mut rig, stream) = borrowing();
-    assert_eq!((burst(&mut rig, 100, Instant::now()), stream.has_fallen_behind()), (100, false));
-    assert_eq!((burst(&mut rig, 50, Instant::now()), stream.has_fallen_behind()), (100, true));
+    assert_eq!((burst(&mut rig, 100, Instant::now()), stream.has_fallen_behind(0)), (100, false));
+    assert_eq!((burst(&mut rig, 50, Instant::now()), stream.has_fallen_behind(0)), (100, true));
     assert_eq!(read_on(&mut rig, &stream), Vec::from_iter(2..152));
-    assert_eq!((burst(&mut rig, 1, Instant::now()), stream.has_fallen_behind()), (1, false));
+    assert_eq!((burst(&mut rig, 1, Instant::now()), stream.has_fallen_behind(0)), (1, false));
+}
+
+#[test]
+fn a_watch_stays_behind_while_another_one_of_its_stream_gets_live_events() {
+    let mut rig = Rig::borrowing(HubOptions { stream_bytes_max: 10_000, ..options() }, 10_000);
+    let stream = rig.open();
+    let [busy, quiet] = ["a", "b"].map(|key| stream.create(spec(single(key), 0)).unwrap().id);
+    assert!(read_on(&mut rig, &stream).is_empty());
+    burst(&mut rig, 50, Instant::now());
+    assert!(next(&stream).is_some());
+
+    let changes = rig.world.commit(&[("b", Some("1"))]).unwrap();
+    rig.engine.distribute(vec![changes], Some(Instant::now()));
+    assert_eq!([busy, quiet].map(|id| stream.has_fallen_behind(id)), [true, false]);
+
+    // The client can use the id again, for a watch that resumes.
+    assert!(stream.cancel(busy));
+    assert!(!stream.has_fallen_behind(busy));
 }
 
 #[test]
@@ -231,7 +249,7 @@ fn a_long_queue_borrows_only_for_large_events() {
         stream.create(spec(everything(), 0)).unwrap();
         assert!(read_on(&mut rig, &stream).is_empty());
         assert_eq!(burst_of(&mut rig, 2_000, value_bytes, Instant::now()), queued);
-        assert_eq!(stream.has_fallen_behind(), has_fallen_behind);
+        assert_eq!(stream.has_fallen_behind(0), has_fallen_behind);
         assert_eq!(read_on(&mut rig, &stream), Vec::from_iter(2..2_002));
     }
 }
@@ -257,7 +275,7 @@ fn a_stream_borrows_nothing_for_history_or_while_other_events_take_the_memory() 
     let resumed = rig.open();
     resumed.create(spec(everything(), 2)).unwrap();
     rig.settle();
-    assert!((1..=10).contains(&rig.metrics.pending_events_total.get()) && !resumed.has_fallen_behind());
+    assert!((1..=10).contains(&rig.metrics.pending_events_total.get()) && !resumed.has_fallen_behind(0));
 }
 
 #[test]
