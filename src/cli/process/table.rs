@@ -94,6 +94,8 @@ pub(super) fn signal_mask(status: &str, name: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
     use std::{
         io::{BufRead as _, BufReader},
         process::{Command, Stdio},
