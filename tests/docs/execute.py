@@ -45,7 +45,8 @@ def is_free(port):
 
 def with_free_ports(script):
     """Replaces the ports. The new ones are below 32768, where the kernel does not assign ports to other programs."""
-    numbers = random.sample(range(1100, 2300), 1200)
+    # Browsers and `fetch` refuse some ports from 1719 on.
+    numbers = random.sample(range(1100, 1700), 600)
     free = (number for number in numbers if all(is_free(member * 10_000 + number) for member in range(4)))
     ports = {old: next(free) for old in {old for _, old in ADDRESS.findall(script)}}
     return ADDRESS.sub(lambda match: f"127.0.0.1:{match[1] or ''}{ports[match[2]]}", script)

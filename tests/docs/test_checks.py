@@ -37,6 +37,12 @@ class Checks(unittest.TestCase):
         self.assertEqual(len(errors), 1, errors)
         self.assertIn(error, errors[0])
 
+    def test_chooses_no_port_that_browsers_refuse(self):
+        script = " ".join(f"localhost:{port}" for port in range(2000, 2300))
+        ports = {port for _ in range(20) for port in re.findall(r":(\d+)", execute.with_free_ports(script))}
+        self.assertGreaterEqual(len(ports), 300)
+        self.assertEqual(ports & {"1719", "1720", "1723", "2049"}, set())
+
     def test_finds_faults_in_pages(self):
         for good, bad, error in [
             ("[a](../README.md)", "[a](other.md)", "missing file"),
