@@ -3,7 +3,7 @@
 # the release's file rust_breaks.txt. The list of 84c466f is not empty, so a comparison that detects nothing fails too.
 source "$(dirname "$0")/../../lib.sh"
 
-# This version reads the formats 57, 60 and 61 of rustdoc's JSON. Rust 1.95 writes 57.
+# This version reads the formats 57, 60 and 61 of rustdoc's JSON. Rust 1.100 writes 61.
 readonly CHECKER_VERSION=0.51.0
 readonly CHECKER_DIR="$TOOL_DIR/cargo-semver-checks-$CHECKER_VERSION"
 
