@@ -2,7 +2,7 @@
 //! gRPC.
 //!
 //! A program embeds a member with [`config::Settings::from_flags`] and [`server::Server`], and calls it with
-//! [`server::client`]. The hidden modules keep their released paths and signatures, but are not meant for new programs.
+//! [`server::client`]. The hidden modules are internal, and can change in any release.
 //!
 //! `docs/internals/architecture.md` describes the modules. Each one imports only from later lines of this list:
 //!

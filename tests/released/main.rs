@@ -21,7 +21,7 @@ mod checks {
     pub(crate) use crate::{backup::*, following::*, store::*};
 }
 
-/// Defines a test for each recorded store of a release, and compiles the list of its Rust paths.
+/// Defines a test for each recorded store of a release.
 macro_rules! release {
     ($module:ident, $commit:literal, $($store:ident),*) => {
         mod $module {
@@ -31,15 +31,6 @@ macro_rules! release {
                     crate::checks::$store($commit);
                 }
             )*
-
-            #[allow(warnings, clippy::all, reason = "generated code that never runs")]
-            mod rust_paths {
-                fn any<T>() -> T {
-                    unreachable!()
-                }
-
-                include!(concat!("releases/", $commit, "/rust_paths.rs"));
-            }
         }
     };
 }

@@ -1,7 +1,6 @@
 """Records the data and the interfaces of a release in tests/released/releases/COMMIT. See ../README.md."""
 
 import argparse
-import json
 import os
 import pathlib
 import shutil
@@ -11,7 +10,6 @@ import tempfile
 import backups
 import following
 import interfaces
-import rust_paths
 import stores
 
 RELEASED = pathlib.Path(__file__).resolve().parents[1]
@@ -41,11 +39,6 @@ def record_stores(program, work, release):
     following.record(program, etcd, work, release)
 
 
-def record_rust_api(commit, work, release):
-    subprocess.run([RELEASED / "rustdoc-json", work / "rustdoc.json", commit], check=True)
-    rust_paths.record(json.loads((work / "rustdoc.json").read_text()), release)
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commit")
@@ -62,12 +55,10 @@ def main():
         program = (arguments.program or build(source)).resolve()
         if not arguments.lists_only:
             record_stores(program, work, release)
-            (release / "rust_breaks.txt").write_text("# Breaks of the Rust API that a later release contains.\n")
         (release / "interfaces.txt").write_text(interfaces.record(program, source, work))
         version = subprocess.check_output([program, "--version"], text=True).split()[1]
         (release / "version.txt").write_text(f"{version}\n")
         shutil.copyfile(source / "charts" / "revgate" / "values.yaml", release / "values.yaml")
-        record_rust_api(commit, work, release)
     print(f"recorded {release}; add it to tests/released/main.rs")
 
 
