@@ -25,7 +25,7 @@ export PYTHONPATH="$PWD/tests:$PWD/tests/docs" PYTHONDONTWRITEBYTECODE=1
 IMAGE_TAG=$(sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml)
 export IMAGE_TAG
 
-export LAST_RELEASE=71d319f
+export LAST_RELEASE=8086ecc
 # The last release with feature level 8, and with chart 1.0.
 export LEVEL_8_RELEASE=b2cb5cd
 # The last release with feature level 7, and with chart 0.2.

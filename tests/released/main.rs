@@ -94,3 +94,17 @@ release!(
     restores_and_continues_an_encrypted_backup,
     imports_an_export
 );
+release!(
+    version_1_2,
+    "8086ecc",
+    opens_a_stopped_member,
+    recovers_a_killed_member,
+    recovers_a_log_in_its_own_directory,
+    restores_a_snapshot,
+    opens_a_cluster,
+    continues_to_follow,
+    stays_independent_after_a_takeover,
+    restores_and_continues_a_backup,
+    restores_and_continues_an_encrypted_backup,
+    imports_an_export
+);
