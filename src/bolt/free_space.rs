@@ -14,6 +14,15 @@ pub(crate) struct FreeSpace {
     page_bytes: u64,
 }
 
+/// The space by which the file can grow.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Growth {
+    /// Space that both the file system and the memory map leave.
+    pub(crate) bytes: u64,
+    /// True if the volume reports no size, so that only the memory map limits `bytes`.
+    pub(crate) is_unmeasured: bool,
+}
+
 impl FreeSpace {
     /// Returns the part of the free pages that leaves of up to `leaf_bytes` fill before they need the unused end.
     pub(crate) fn run_bytes(&self, leaf_bytes: u64) -> u64 {
@@ -41,11 +50,12 @@ impl Db {
         Ok(tx.writer.freelist.pending_pages() > 0)
     }
 
-    /// Returns the space by which the file system and the memory map let the file grow, in bytes.
-    pub(crate) fn growth_bytes(&self) -> Result<u64, BoltError> {
+    /// Returns the space by which the file can grow.
+    pub(crate) fn growth(&self) -> Result<Growth, BoltError> {
         let inner = &*self.inner;
         let disk_bytes =
             inner.file.free_disk_bytes().map_err(BoltError::io(&inner.path, "reading the free disk space"))?;
-        Ok(disk_bytes.min(inner.map_bytes_max.saturating_sub(inner.state.lock().file_bytes)))
+        let bytes = disk_bytes.min(inner.map_bytes_max.saturating_sub(inner.state.lock().file_bytes));
+        Ok(Growth { bytes, is_unmeasured: disk_bytes == u64::MAX })
     }
 }

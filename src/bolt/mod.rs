@@ -308,7 +308,7 @@ impl Db {
     /// Returns the number of bytes that commits can still use: free pages, the unused end of the file, and the space by
     /// which the file can grow. Includes freed pages that open read transactions may still need.
     pub fn free_bytes(&self) -> Result<u64, BoltError> {
-        Ok(self.growth_bytes()?.saturating_add(self.inner.state.lock().free_bytes()))
+        Ok(self.growth()?.bytes.saturating_add(self.inner.state.lock().free_bytes()))
     }
 
     /// Returns the length up to which the file can grow, in bytes.

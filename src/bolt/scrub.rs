@@ -2,7 +2,10 @@
 
 use std::io;
 
-use rustix::fs::{fstat, stat};
+use rustix::{
+    fs::{fstat, stat},
+    io::retry_on_intr,
+};
 
 use super::{Db, error::BoltError, open::read_meta, page::Run};
 
@@ -39,8 +42,8 @@ impl Db {
 
     /// Returns a description while the name of the file does not lead to it.
     pub(crate) fn absence(&self) -> Option<String> {
-        let (own, path) = (fstat(self.inner.file.descriptor()).ok()?, self.path().display());
-        match stat(self.path()).map_err(io::Error::from) {
+        let (own, path) = (retry_on_intr(|| fstat(self.inner.file.descriptor())).ok()?, self.path().display());
+        match retry_on_intr(|| stat(self.path())).map_err(io::Error::from) {
             Err(error) => (error.kind() == io::ErrorKind::NotFound).then(|| format!("{path} was removed")),
             Ok(named) => {
                 ((named.st_dev, named.st_ino) != (own.st_dev, own.st_ino)).then(|| format!("{path} was replaced"))

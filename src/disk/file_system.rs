@@ -7,7 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::{fs::FlockOperation, io::Errno};
+use rustix::{
+    fs::{FlockOperation, StatVfs},
+    io::{Errno, retry_on_intr},
+};
+
+use super::in_place::write_in_place_if_empty;
 
 /// The access mode for opening a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,18 +79,41 @@ pub trait File: Debug + Send + Sync + 'static {
     fn try_lock_shared(&self) -> io::Result<bool> {
         try_flock(self.descriptor(), FlockOperation::NonBlockingLockShared)
     }
-    /// Returns the free space of the file system that is available to this process, in bytes.
+    /// Returns the free space of the file system that is available to this process, in bytes. Returns `u64::MAX` if
+    /// the volume reports no size: only a refused allocation then shows that it is full.
     fn free_disk_bytes(&self) -> io::Result<u64> {
-        let statistics = rustix::fs::fstatvfs(self.descriptor())?;
-        Ok(statistics.f_bavail.saturating_mul(statistics.f_frsize))
+        free_bytes_of(|| rustix::fs::fstatvfs(self.descriptor()))
     }
     /// Returns the file descriptor, for mapping the file into memory.
     fn descriptor(&self) -> BorrowedFd<'_>;
 }
 
+/// Returns the free space that a call of `statvfs` reports, like [`File::free_disk_bytes`].
+pub(crate) fn free_bytes_of(statvfs: impl FnMut() -> Result<StatVfs, Errno>) -> io::Result<u64> {
+    match retry_on_intr(statvfs) {
+        // ramfs, a tmpfs without a limit and many FUSE file systems report 0 for all sizes.
+        Ok(StatVfs { f_blocks: 0, .. } | StatVfs { f_frsize: 0, .. }) | Err(Errno::NOSYS | Errno::OPNOTSUPP) => {
+            Ok(u64::MAX)
+        }
+        Ok(volume) => Ok(volume.f_bavail.saturating_mul(volume.f_frsize)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Repeats an interrupted call. The standard library does that only when it opens, resizes or syncs a file, and when it
+/// reads or writes a whole buffer.
+pub(super) fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match call() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            outcome => return outcome,
+        }
+    }
+}
+
 /// Locks or unlocks a file. Returns false if another process holds a conflicting lock.
 pub(super) fn try_flock(file: BorrowedFd<'_>, operation: FlockOperation) -> io::Result<bool> {
-    match rustix::fs::flock(file, operation) {
+    match retry_on_intr(|| rustix::fs::flock(file, operation)) {
         Ok(()) => Ok(true),
         Err(Errno::WOULDBLOCK) => Ok(false),
         Err(error) => Err(error.into()),
@@ -158,6 +186,25 @@ pub fn durable_rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()>
 /// The directories are created and synced one by one, from the outermost. So if an earlier process was interrupted,
 /// only the innermost existing directory can lack a sync. That sync is done first.
 pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    create_dirs(disk, dir, &|_| {})
+}
+
+/// Like [`create_dir_durably`], for `root` or a directory below it, where `root` is a data dir or the directory of a log.
+/// On btrfs, turns off copy-on-write for the new and the empty directories from `root` down.
+pub(crate) fn create_store_dir(disk: &dyn Disk, root: &Path, dir: &Path) -> io::Result<()> {
+    create_dirs(disk, dir, &|path| {
+        // This fails for a mount point that belongs to another user. The directories and segments in it still get the
+        // attribute, and the start warns of a data file without it.
+        if path.starts_with(root)
+            && let Err(error) = write_in_place_if_empty(path)
+        {
+            tracing::debug!(dir = %path.display(), %error, "failed to turn off copy-on-write");
+        }
+    })
+}
+
+/// Calls `prepare` for the innermost existing directory and for each new one, before anything is created in it.
+fn create_dirs(disk: &dyn Disk, dir: &Path, prepare: &dyn Fn(&Path)) -> io::Result<()> {
     let mut missing = Vec::new();
     for ancestor in dir.ancestors().filter(|path| !path.as_os_str().is_empty()) {
         if disk.exists(ancestor)? {
@@ -167,6 +214,7 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
                 outcome => outcome?,
             }
+            prepare(ancestor);
             break;
         }
         missing.push(ancestor);
@@ -174,6 +222,7 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     for created in missing.into_iter().rev() {
         disk.create_dir_all(created)?;
         sync_parent(disk, created)?;
+        prepare(created);
     }
     Ok(())
 }

@@ -62,12 +62,14 @@ impl Pacer {
         if from < to {
             // Linux starts to write dirty pages for this advice, and keeps them. A later sync reports any failure.
             #[cfg(target_os = "linux")]
-            let _ = rustix::fs::fadvise(
-                file.descriptor(),
-                from,
-                std::num::NonZero::new(to - from),
-                rustix::fs::Advice::DontNeed,
-            );
+            let _ = rustix::io::retry_on_intr(|| {
+                rustix::fs::fadvise(
+                    file.descriptor(),
+                    from,
+                    std::num::NonZero::new(to - from),
+                    rustix::fs::Advice::DontNeed,
+                )
+            });
         }
         Ok(())
     }

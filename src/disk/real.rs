@@ -9,9 +9,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{FallocateFlags, FlockOperation};
+use rustix::{
+    fs::{FallocateFlags, FlockOperation},
+    io::retry_on_intr,
+};
 
-use super::file_system::{Disk, File, OpenMode, try_flock};
+use super::file_system::{Disk, File, OpenMode, try_flock, uninterrupted};
 use crate::sort;
 
 /// A [`Disk`] that passes every call to the operating system.
@@ -33,25 +36,26 @@ impl Disk for RealDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
+        uninterrupted(|| fs::DirBuilder::new().recursive(true).mode(0o700).create(path))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+        let mut paths =
+            uninterrupted(|| fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>())?;
         sort::ascending(&mut paths);
         Ok(paths)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        path.try_exists()
+        uninterrupted(|| path.try_exists())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        uninterrupted(|| fs::rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        uninterrupted(|| fs::remove_file(path))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -68,7 +72,7 @@ impl Drop for RealFile {
     /// processes that share the descriptor. It has no effect on a file without a lock. If it fails, the lock is
     /// released when the last copy of the descriptor is closed.
     fn drop(&mut self) {
-        let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+        let _ = try_flock(self.descriptor(), FlockOperation::Unlock);
     }
 }
 
@@ -95,7 +99,7 @@ impl File for RealFile {
         let mut memory = vec![0; length + ALIGNMENT_BYTES];
         let start = memory.as_ptr().addr().wrapping_neg() % ALIGNMENT_BYTES;
         let aligned = &mut memory[start..start + length];
-        match direct.read_at(aligned, offset - skipped as u64) {
+        match uninterrupted(|| direct.read_at(aligned, offset - skipped as u64)) {
             Ok(read) if read >= skipped + buf.len() => {
                 buf.copy_from_slice(&aligned[skipped..skipped + buf.len()]);
                 Ok(())
@@ -127,7 +131,7 @@ impl File for RealFile {
         if cfg!(target_vendor = "apple") && offset.saturating_add(len) <= self.len()? {
             return Ok(());
         }
-        Ok(rustix::fs::fallocate(&self.0, FallocateFlags::empty(), offset, len)?)
+        Ok(retry_on_intr(|| rustix::fs::fallocate(&self.0, FallocateFlags::empty(), offset, len))?)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -135,7 +139,7 @@ impl File for RealFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(uninterrupted(|| self.0.metadata())?.len())
     }
 
     fn try_lock_exclusive(&self) -> io::Result<bool> {

@@ -8,7 +8,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rustix::fs::{AtFlags, CWD};
+use rustix::{
+    fs::{AtFlags, CWD},
+    io::retry_on_intr,
+};
 
 use super::{Disk, File, OpenMode, RealDisk, real::RealFile, sync_parent};
 
@@ -36,15 +39,15 @@ impl UnnamedFile {
             return Ok(file);
         }
         let file = private().create_new(true).open(&self.path)?;
-        fs::remove_file(&self.path).map(|()| file)
+        RealDisk.remove(&self.path).map(|()| file)
     }
 
     fn give_name(&self, mut file: fs::File) -> io::Result<()> {
         let descriptor = format!("/proc/self/fd/{}", file.as_raw_fd());
-        if rustix::fs::linkat(CWD, descriptor, CWD, &self.path, AtFlags::SYMLINK_FOLLOW).is_err() {
+        if retry_on_intr(|| rustix::fs::linkat(CWD, &descriptor, CWD, &self.path, AtFlags::SYMLINK_FOLLOW)).is_err() {
             let mut copy = private().create_new(true).open(&self.path)?;
             let copied = file.rewind().and_then(|()| io::copy(&mut file, &mut copy));
-            copied.inspect_err(|_| drop(fs::remove_file(&self.path)))?;
+            copied.inspect_err(|_| drop(RealDisk.remove(&self.path)))?;
             file = copy;
         }
         file.sync_all()?;

@@ -14,13 +14,14 @@ const PIECE_BYTES_MIN: u64 = 32 << 10;
 impl Shared {
     /// Reports the space of the file. The caller must hold [`Shared::resizing`], so that no older report overwrites it.
     pub(super) fn report_space(&self, db: &Db) -> Result<(), BoltError> {
-        let (free, growth_bytes) = (db.free_space(), db.growth_bytes()?);
+        let (free, growth) = (db.free_space(), db.growth()?);
         let file = FileSpace {
             in_use_bytes: free.in_use_bytes,
             unused_bytes: free.unused_bytes,
             end_bytes: free.end_bytes,
             run_bytes: FileSpace::runs(|leaf_bytes| free.run_bytes(leaf_bytes)),
-            growth_bytes,
+            growth_bytes: growth.bytes,
+            is_growth_unmeasured: growth.is_unmeasured,
         };
         self.space.data(|data| data.file = file);
         Ok(())

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     config::Settings,
-    disk::{Disk, File, OpenMode, RealDisk, create_dir_durably, reservation_limit},
+    disk::{Disk, File, OpenMode, RealDisk, create_store_dir, is_copied_on_btrfs, reservation_limit},
 };
 
 /// Maximum number of bytes read from the lock file to find the process that holds it.
@@ -51,7 +51,7 @@ impl DataDir {
             place = start_check::check(disk, config)?;
         }
         for dir in [SNAP_DIR].into_iter().chain(wal_lock.is_none().then_some(WAL_DIR)) {
-            create_dir_durably(&**disk, &member_dir.join(dir)).map_err(failed("create"))?;
+            create_store_dir(&**disk, path, &member_dir.join(dir)).map_err(failed("create"))?;
         }
         let lock = existing_lock.map_or_else(|| lock_data_dir(&**disk, path), Ok)?;
         // The lock file tells a new data file from one of etcd, so it must be durable first.
@@ -89,6 +89,13 @@ impl DataDir {
         }
         for reason in &config.first_start_errors {
             tracing::warn!("ignoring a setting for the first start, because this member has data: {reason}");
+        }
+        if is_copied_on_btrfs(&self.db_path()) {
+            tracing::warn!(
+                file = %self.db_path().display(),
+                "btrfs writes every change of the data file to new blocks: a full disk can stop the member; to end \
+                 that, see docs/usage.md#btrfs"
+            );
         }
         let wal_lock = self.wal_lock.as_ref().map(|lock| (self.wal_dir(), lock));
         for (dir, lock) in [(self.path.clone(), &self.lock)].into_iter().chain(wal_lock) {
@@ -191,7 +198,7 @@ fn lock_data_dir(disk: &dyn Disk, path: &Path) -> Result<Box<dyn File>, ServerEr
 
 fn lock_wal_dir(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn File>, ServerError> {
     let failed = |action| move |source| WalDirProblem::io(dir, action, source);
-    create_dir_durably(disk, dir).map_err(failed("create"))?;
+    create_store_dir(disk, dir, dir).map_err(failed("create"))?;
     let lock = open_lock(disk, &dir.join(wal_link::TO_DATA)).map_err(failed("lock"))?;
     if !lock.try_lock_exclusive().map_err(failed("lock"))? {
         return Err(WalDirProblem::InUse { wal_dir: dir.to_owned() }.into_error());

@@ -37,6 +37,8 @@ pub(crate) struct FileSpace {
     pub(crate) run_bytes: [u64; LEAF_CLASSES],
     /// Space by which the file can grow, according to `statvfs`.
     pub(crate) growth_bytes: u64,
+    /// True if the volume reports no size. `growth_bytes` is then only an upper bound, which no report may show.
+    pub(crate) is_growth_unmeasured: bool,
 }
 
 impl FileSpace {

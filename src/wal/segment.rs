@@ -20,7 +20,7 @@ use super::{
     record::LogRecord,
 };
 use crate::{
-    disk::{Disk, File, OpenMode, durable_rename, with_needed_bytes, write_zeros},
+    disk::{Disk, File, OpenMode, durable_rename, with_needed_bytes, write_in_place, write_zeros},
     sort,
 };
 
@@ -111,6 +111,10 @@ pub(super) fn remove_temporary(disk: &dyn Disk, dir: &Path) -> Result<(), WalErr
 /// Creates a file for a later segment. The file reads as zeros. Its size and its reserved blocks are durable on return.
 pub(super) fn create_temporary(disk: &dyn Disk, path: &Path, segment_bytes: u64) -> Result<Box<dyn File>, WalError> {
     let file = disk.open(path, OpenMode::CreateOrTruncate).map_err(io_error(path, "creating a segment"))?;
+    // The directory of `--wal-dir` lacks the attribute if it has other files, or belongs to another user.
+    if let Err(error) = write_in_place(file.descriptor()) {
+        tracing::warn!(path = %path.display(), %error, "failed to turn off copy-on-write for a segment");
+    }
     reserve(file.as_ref(), path, 0, segment_bytes)?;
     file.sync_all().map_err(io_error(path, "syncing a new segment"))?;
     Ok(file)

@@ -2,7 +2,10 @@
 
 use std::io::{self, BufRead, IsTerminal as _};
 
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use rustix::{
+    io::retry_on_intr,
+    termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr},
+};
 
 use crate::{
     cli::output::write_error,
@@ -25,12 +28,12 @@ pub(in crate::cli) fn read_password(prompt: &str) -> Result<Option<String>, Stri
     let visible = tcgetattr(&stdin).map_err(|error| failed(error.into()))?;
     let mut hidden = visible.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
-    tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(|error| failed(error.into()))?;
+    retry_on_intr(|| tcsetattr(&stdin, OptionalActions::Flush, &hidden)).map_err(|error| failed(error.into()))?;
     // A password that follows the prompt at once must be neither shown nor flushed.
     let prompted = write_error(prompt).map_err(TextError::from);
     let password = prompted.and_then(|()| first_line(stdin.lock()));
     // The terminal must show input again, even if the password could not be read.
-    tcsetattr(&stdin, OptionalActions::Flush, &visible).map_err(|error| failed(error.into()))?;
+    retry_on_intr(|| tcsetattr(&stdin, OptionalActions::Flush, &visible)).map_err(|error| failed(error.into()))?;
     write_error("\n").map_err(failed)?;
     password.map(Some).map_err(|error| failed(io::Error::other(error)))
 }

@@ -118,7 +118,7 @@ impl Child {
             }
             for _ in 0..killed {
                 // Fails if there is no child left.
-                let _ = wait(WaitOptions::empty());
+                let _ = rustix::io::retry_on_intr(|| wait(WaitOptions::empty()));
             }
         }
     }

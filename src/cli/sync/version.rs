@@ -74,7 +74,8 @@ impl Version {
         written.push(self.path.clone());
         #[cfg(target_os = "linux")]
         if written.len() > SINGLE_SYNCS_MAX {
-            return Ok(rustix::fs::syncfs(File::open(&self.path)?)?);
+            let dir = File::open(&self.path)?;
+            return Ok(rustix::io::retry_on_intr(|| rustix::fs::syncfs(&dir))?);
         }
         written.iter().try_for_each(|path| File::open(path)?.sync_all())
     }

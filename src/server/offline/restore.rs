@@ -22,7 +22,7 @@ use crate::{
     bolt::Db,
     clock::{Clock, SystemClock},
     config::{AUTH_TOKEN_TTL_DEFAULT, InitialCluster},
-    disk::{Disk, OpenMode, create_dir_durably},
+    disk::{Disk, OpenMode, create_store_dir},
     features::backup::{Origin, Progress},
     lease::Lessor,
     metrics::Metrics,
@@ -174,12 +174,12 @@ pub(super) fn build<T>(
     // The directory `member` must not exist before the restore is complete.
     let member_dir = layout::resolve(&options.data_dir.join(MEMBER_DIR));
     if let Some(dir) = separate_wal_dir(options)?.filter(|dir| !layout::resolve(dir).starts_with(&member_dir)) {
-        create_dir_durably(&**disk, dir).map_err(failed(dir, "create"))?;
+        create_store_dir(&**disk, dir, dir).map_err(failed(dir, "create"))?;
     }
     let unfinished = &options.data_dir.join(UNFINISHED_MEMBER_DIR);
     let snap_dir = unfinished.join("snap");
     for dir in [&snap_dir, &unfinished.join("wal")] {
-        create_dir_durably(&**disk, dir).map_err(failed(dir, "create"))?;
+        create_store_dir(&**disk, &options.data_dir, dir).map_err(failed(dir, "create"))?;
     }
     let db_path = snap_dir.join("db");
     let (written, bump, origin) = write(&db_path)?;

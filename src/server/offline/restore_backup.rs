@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     bolt::{self, Db},
-    disk::{Disk, RealDisk, UnnamedFile, UnsyncedDisk, create_dir_durably},
+    disk::{Disk, RealDisk, UnnamedFile, UnsyncedDisk, create_store_dir},
     features::backup::{BackupError, Progress, Reader, Rebuilt, Selection},
     mvcc,
     mvcc::KeyRange,
@@ -42,7 +42,11 @@ pub(crate) enum Jump {
 pub(crate) fn begin_restore(options: &RestoreOptions) -> Result<(), OfflineError> {
     check_targets(&RealDisk, options)?;
     let path = options.data_dir.join(UNFINISHED_MEMBER_DIR).join(SNAP_DIR);
-    create_dir_durably(&RealDisk, &path).map_err(|source| OfflineError::Io { path, action: "create", source })
+    create_store_dir(&RealDisk, &options.data_dir, &path).map_err(|source| OfflineError::Io {
+        path,
+        action: "create",
+        source,
+    })
 }
 
 /// Completes a data dir after [`begin_restore`]. `options.bump` is replaced. A failure or a kill leaves no files.

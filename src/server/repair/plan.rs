@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{kept, record::Record, site::Site};
 use crate::{
     config::{FirstStart, Settings},
-    disk::create_dir_durably,
+    disk::create_store_dir,
     server::{
         data_dir,
         error::ServerError,
@@ -45,7 +45,7 @@ pub(super) fn store(
     let (disk, data_dir) = (site.disk(), &site.config.data_dir);
     let kept_as = kept::new_name(disk, data_dir, roster.local_id).map_err(failed(site))?;
     let plan = Plan { roster, kept_as, damage, repairs, is_dispensable };
-    create_dir_durably(disk, data_dir)
+    create_store_dir(disk, data_dir, data_dir)
         .and_then(|()| write_json(disk, &data_dir.join(REPAIR_FILE), &plan))
         .map_err(failed(site))
 }
@@ -60,7 +60,7 @@ pub(in crate::server) fn resume(site: &Site) -> Result<Option<Settings>, ServerE
     }
     if !disk.exists(&Record::path(data_dir)).map_err(&failed)? {
         kept::make_room(&site.config, &kept);
-        create_dir_durably(disk, &data_dir.join(MEMBER_DIR))
+        create_store_dir(disk, data_dir, &data_dir.join(MEMBER_DIR))
             .and_then(|()| site.set_record(plan.repairs))
             .map_err(&failed)?;
     }

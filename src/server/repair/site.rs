@@ -3,7 +3,10 @@
 use std::{io, path::Path, sync::Arc};
 
 use parking_lot::Mutex;
-use rustix::fs::{Access, access};
+use rustix::{
+    fs::{Access, access},
+    io::retry_on_intr,
+};
 use tokio::time::Instant;
 
 use super::{kept, record::Record, volumes};
@@ -168,7 +171,7 @@ impl Site {
                     dir.display()
                 ));
             }
-            access(volumes::existing(dir), Access::WRITE_OK)
+            retry_on_intr(|| access(volumes::existing(dir), Access::WRITE_OK))
                 .map_err(|error| format!("cannot write to {}: {error}", dir.display()))?;
         }
         let inner_log = config.wal_dir.clone().filter(|dir| dir.starts_with(&member_dir));

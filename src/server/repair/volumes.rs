@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use crate::disk::free_bytes_of;
+
 /// Returns the path itself, or else its nearest ancestor that exists.
 pub(super) fn existing(path: &Path) -> PathBuf {
     path.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new(".")).to_owned()
@@ -18,7 +20,7 @@ pub(super) fn device(path: &Path) -> Option<u64> {
 
 /// Returns the free space. An unknown value must delete nothing, so it counts as unlimited.
 pub(super) fn free_bytes(path: &Path) -> u64 {
-    rustix::fs::statvfs(existing(path)).map_or(u64::MAX, |found| found.f_bavail.saturating_mul(found.f_frsize))
+    free_bytes_of(|| rustix::fs::statvfs(existing(path))).unwrap_or(u64::MAX)
 }
 
 /// Returns the space of the files directly in a directory.
@@ -36,7 +38,7 @@ pub(super) fn is_volume(dir: &Path) -> bool {
 #[cfg(target_os = "linux")]
 fn is_mount_point(path: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-    statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
+    rustix::io::retry_on_intr(|| statx(CWD, path, AtFlags::empty(), StatxFlags::empty()))
         .is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
