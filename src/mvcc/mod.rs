@@ -36,6 +36,7 @@ mod obsolete;
 mod offline;
 mod open_reads;
 mod options;
+mod patterns;
 mod pressure;
 mod progress;
 mod query;

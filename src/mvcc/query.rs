@@ -108,7 +108,8 @@ impl RangeQuery {
     pub(super) fn admits(&self, key: &[u8], state: &KeyState) -> bool {
         let text = &self.name_contains[..];
         self.filter.admits(state.revision().main, state.created)
-            && (text.is_empty() || memmem::find(key, text).is_some())
+            // The search would read the whole text, however short the key is.
+            && (text.is_empty() || (text.len() <= key.len() && memmem::find(key, text).is_some()))
     }
 
     /// Returns true if the result is in key order. Pairs can then be returned while the index is read, without

@@ -17,10 +17,10 @@ use super::{
 };
 use crate::bolt;
 
-/// Maximum size of the keys copied from the index at a time, in bytes. The last key may exceed the maximum.
-const COPIED_BYTES_MAX: usize = 1 << 20;
-/// Number of keys that a page compares with patterns before it ends. Small in tests, so that they reach it.
+/// Work of matching after which a page ends, as a number of keys. Small in tests, so that they reach it.
 const MATCHED_KEYS_MAX: usize = if cfg!(test) { 7 } else { 10_000 };
+/// Maximum work of matching under the lock of the index, as a number of keys.
+const LOCKED_MATCHED_KEYS_MAX: usize = 1_000;
 
 /// A range read in progress. It returns pairs in chunks at one revision and holds no lock between chunks.
 ///
@@ -217,9 +217,10 @@ impl RangeCursor {
     ) -> Result<(), MvccError> {
         self.rest = Rest::Done;
         let limit = self.query.limit().unwrap_or(usize::MAX);
+        let finder = memmem::Finder::new(delimiter);
         let folder_of = |key: &[u8]| {
             let name = key.get(prefix_bytes..)?;
-            let end = memmem::find(name, delimiter)?;
+            let end = finder.find(name)?;
             Some(prefix_bytes + end + delimiter.len())
         };
         let mut last = self.query.after.clone();
@@ -339,35 +340,31 @@ impl RangeCursor {
             },
         );
         let selection = self.selection.as_deref();
-        let (tx, (found, next, matched)) = self.view.shared.view(|revisions| {
-            let (mut found, mut copied_bytes, mut matched) = (Vec::with_capacity(keys_max), 0, 0);
+        let (mut found, mut matched, mut is_last_unmatched) = (Vec::with_capacity(keys_max), 0, false);
+        let (tx, next) = self.view.shared.view(|revisions| {
             let mut visit = |key: &[u8], state: KeyState| {
                 matched += selection.map_or(0, |selection| selection.cost(key));
-                if query.admits(key, &state) && selection.is_none_or(|selection| selection.admits(key)) {
+                // One long name can exceed the maximum, so the key that does is matched without the lock.
+                let is_over = matched > LOCKED_MATCHED_KEYS_MAX;
+                if query.admits(key, &state) && (is_over || selection.is_none_or(|selection| selection.admits(key))) {
                     // The ID of a lease is only stored with the value.
                     let is_in_index = query.keys_only && !state.is_leased();
-                    let in_index = is_in_index.then(|| {
-                        copied_bytes += key.len();
-                        Location::Index(key.into(), state)
-                    });
-                    found.push(in_index.unwrap_or_else(|| revisions.locate(state)));
+                    found.push(if is_in_index { Location::Index(key.into(), state) } else { revisions.locate(state) });
+                    is_last_unmatched = is_over;
                 }
-                let is_full =
-                    found.len() == keys_max || copied_bytes >= COPIED_BYTES_MAX || matched >= MATCHED_KEYS_MAX;
+                let is_full = found.len() == keys_max || is_over || matched >= MATCHED_KEYS_MAX;
                 if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             };
-            let next = match selection {
-                None => self.view.scan(revisions, &query.range, direction, after, &mut visit)?,
-                Some(selection) => {
-                    let start =
-                        after.map_or_else(|| query.range.start().clone(), |key| [&key[..], b"\0"].concat().into());
-                    let scan =
-                        |range| self.view.scan(revisions, &range, Direction::Ascending, None, &mut visit).transpose();
-                    selection.ranges_from(&start).find_map(scan).transpose()?
-                }
+            let Some(selection) = selection else {
+                return self.view.scan(revisions, &query.range, direction, after, &mut visit);
             };
-            Ok((found, next, matched))
+            let start = after.map_or_else(|| query.range.start().clone(), |key| [&key[..], b"\0"].concat().into());
+            self.view.scan_ranges(revisions, selection.ranges_from(&start), &mut visit)
         })?;
+        // The scan has stopped at that key.
+        if is_last_unmatched && selection.zip(next.as_deref()).is_some_and(|(selection, key)| !selection.admits(key)) {
+            found.pop();
+        }
         self.matched += matched;
         Ok((tx, found, next))
     }

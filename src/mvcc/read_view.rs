@@ -96,6 +96,18 @@ impl ReadView {
         Ok(revisions.index.scan(range, direction, after.as_deref(), revision, LOCKED_SCAN_KEYS_MAX, visit))
     }
 
+    /// Like [`ReadView::scan`], for ascending ranges that share the maximum number of keys.
+    pub(super) fn scan_ranges(
+        &self,
+        revisions: &Revisions,
+        mut ranges: impl Iterator<Item = KeyRange>,
+        visit: &mut dyn FnMut(&[u8], KeyState) -> ControlFlow<()>,
+    ) -> Result<ResumeKey, MvccError> {
+        let (revision, mut budget) = (revisions.still_readable(self.revision)?, LOCKED_SCAN_KEYS_MAX);
+        let index = &revisions.index;
+        Ok(ranges.find_map(|range| index.scan_within(&range, Direction::Ascending, None, revision, &mut budget, visit)))
+    }
+
     /// Returns the number of keys in a range. Parts of the index without changes since the revision are counted by
     /// their totals.
     pub(super) fn count(&self, range: &KeyRange) -> Result<i64, MvccError> {

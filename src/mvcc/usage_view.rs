@@ -2,7 +2,10 @@
 
 use std::ops::{Bound, ControlFlow};
 
-use super::{index::Index, prefix_end};
+use super::{
+    index::{Index, key_cost},
+    prefix_end,
+};
 use crate::usage::{Scope, Usage};
 
 /// The index at one revision. It holds a lock that delays writes, so use it briefly.
@@ -35,7 +38,7 @@ impl UsageView<'_> {
     }
 
     /// Visits up to `scopes_max` scopes in the keys with a prefix, from the key `first` on. Returns the key at which the
-    /// next step begins, or `None` at the end.
+    /// next step begins, or `None` at the end. A long name counts as several scopes.
     pub(crate) fn visit_scopes(
         &self,
         (prefix, first): (&[u8], &[u8]),
@@ -53,7 +56,7 @@ impl UsageView<'_> {
                     (next, is_paused) = (Some(key.to_vec()), true);
                     return ControlFlow::Break(());
                 }
-                scopes_max -= 1;
+                scopes_max = scopes_max.saturating_sub(key_cost(key));
                 match scope_of(key) {
                     scope @ Scope::Key(_) => {
                         visit(scope, usage);

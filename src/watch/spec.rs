@@ -36,7 +36,8 @@ impl WatchSpec {
             KeyRange::Bounded { start, end } => start.len() + end.len(),
         };
         keys_bytes
-            + selection.map_or(WATCH_BYTES, |selection| selection.watch_count() * WATCH_BYTES + selection.name_bytes())
+            + selection
+                .map_or(WATCH_BYTES, |selection| selection.watch_count() * WATCH_BYTES + selection.memory_bytes())
     }
 }
 

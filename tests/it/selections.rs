@@ -27,13 +27,14 @@ fn text(random: &mut Rng, letters: &str, length_min: usize) -> String {
         .collect()
 }
 
-fn fits(pattern: &[u8], name: &[u8]) -> bool {
-    match (pattern, name) {
-        ([b'*', rest @ ..], _) => {
-            fits(rest, name) || (name.first().is_some_and(|first| *first != b'/') && fits(pattern, &name[1..]))
-        }
-        ([expected, rest @ ..], [first, others @ ..]) => expected == first && fits(rest, others),
-        _ => pattern.is_empty() && name.is_empty(),
+fn fits(pattern: &[u8], name: &[u8], begins_segment: bool) -> bool {
+    let stars = pattern.iter().take_while(|byte| **byte == b'*').count();
+    match (stars, &pattern[stars..]) {
+        (0, []) => name.is_empty(),
+        (0, [byte, rest @ ..]) => name.first() == Some(byte) && fits(rest, &name[1..], *byte == b'/'),
+        (2.., [b'/', rest @ ..]) if begins_segment && fits(rest, name, true) => true,
+        (_, rest) => (0..=name.len())
+            .any(|taken| (stars > 1 || !name[..taken].contains(&b'/')) && fits(rest, &name[taken..], false)),
     }
 }
 
@@ -53,7 +54,8 @@ impl Selection {
 
     fn contains(&self, key: &str) -> bool {
         let is_match = |rest: &str| {
-            self.patterns.is_empty() || self.patterns.iter().any(|pattern| fits(pattern.as_bytes(), rest.as_bytes()))
+            self.patterns.is_empty()
+                || self.patterns.iter().any(|pattern| fits(pattern.as_bytes(), rest.as_bytes(), true))
         };
         self.keys.iter().any(|named| named == key)
             || self.prefixes.iter().filter_map(|prefix| key.strip_prefix(prefix)).any(is_match)

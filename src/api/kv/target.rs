@@ -116,7 +116,9 @@ impl Target {
             }
             _ => 0,
         };
-        Ok(Target::Selection { selection: Arc::new(Selection::new(prefixes, keys, patterns)), prefix_bytes })
+        let selection = Selection::new(prefixes, keys, patterns)
+            .map_err(|error| bad_request(format!("The parameter 'match' exceeds its limit: {error}.")))?;
+        Ok(Target::Selection { selection: Arc::new(selection), prefix_bytes })
     }
 }
 

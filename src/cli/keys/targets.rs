@@ -29,7 +29,9 @@ impl Targets {
         let mut outermost = Vec::from_iter(names.iter().map(|name| Target::new(name)));
         outermost.sort_by(|one, other| one.name().cmp(other.name()));
         outermost.dedup_by(|later, earlier| earlier.contains(later.name()));
-        Ok(Targets { outermost, selection: Selection::new(folders, keys, patterns.iter().map(bytes).collect()) })
+        let selection = Selection::new(folders, keys, patterns.iter().map(bytes).collect())
+            .map_err(|error| CommandError::Failed(format!("--match: {error}")))?;
+        Ok(Targets { outermost, selection })
     }
 
     /// Returns at least one target. Together, they contain each selected key once.

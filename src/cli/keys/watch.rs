@@ -45,7 +45,7 @@ pub(in crate::cli) struct WatchFlags<const LAZY: bool = true> {
     names: Vec<OsString>,
 
     /// In each folder, watch only the names that match a pattern, such as '*/status'. A star stands for any text without
-    /// a slash. May be repeated.
+    /// a slash, and two stars for any depth. May be repeated.
     #[arg(long = "match", value_name = "PATTERN")]
     patterns: Vec<OsString>,
 

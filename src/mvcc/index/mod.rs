@@ -22,6 +22,8 @@ use crate::usage::Usage;
 pub(super) use key_index::KeyState;
 pub(super) use walk::Direction;
 
+/// Copying or searching this many bytes of a name costs about as much as checking a key.
+const NAME_BYTES_PER_KEY: usize = 256;
 /// Memory of a key in the index in addition to its own bytes, including the overhead of the allocator.
 const KEY_START_BYTES: u64 = 64;
 /// Memory of a key with one revision in the finished index, in addition to its own bytes.
@@ -239,14 +241,27 @@ impl Index {
     }
 
     /// Visits the keys of a range that exist at main revision `at`, in `direction` and starting after the key `after`.
-    /// Stops when `visit` breaks or `keys_max` keys have been checked.
+    /// Stops when `visit` breaks or `keys_max` keys have been checked. A long name counts as several keys.
     pub(super) fn scan(
         &self,
         range: &KeyRange,
         direction: Direction,
         after: Option<&[u8]>,
         at: i64,
-        keys_max: usize,
+        mut keys_max: usize,
+        visit: &mut dyn FnMut(&[u8], KeyState) -> ControlFlow<()>,
+    ) -> ResumeKey {
+        self.scan_within(range, direction, after, at, &mut keys_max, visit)
+    }
+
+    /// Like [`Index::scan`], but subtracts the checked keys from a budget that several scans can share.
+    pub(super) fn scan_within(
+        &self,
+        range: &KeyRange,
+        direction: Direction,
+        after: Option<&[u8]>,
+        at: i64,
+        budget: &mut usize,
         visit: &mut dyn FnMut(&[u8], KeyState) -> ControlFlow<()>,
     ) -> ResumeKey {
         if range.is_empty() {
@@ -258,11 +273,11 @@ impl Index {
             (Direction::Ascending, Some(after)) => (Bound::Excluded(after), high),
             (Direction::Descending, Some(after)) => (low, Bound::Excluded(after)),
         };
-        let (mut checked, mut resume) = (0, None);
+        let mut resume = None;
         let _ = walk::scan(&self.root, bounds, direction, at, &mut |key, index| {
-            checked += 1;
+            *budget = budget.saturating_sub(key_cost(key));
             let flow = index.at(at).map_or(ControlFlow::Continue(()), |state| visit(key, state));
-            if flow.is_break() || checked == keys_max {
+            if flow.is_break() || *budget == 0 {
                 resume = Some(key.into());
                 return ControlFlow::Break(());
             }
@@ -296,4 +311,9 @@ impl Index {
         self.totals = self.root.totals();
         resume
     }
+}
+
+/// Returns the work of visiting a key, as a number of keys with short names.
+pub(super) fn key_cost(key: &[u8]) -> usize {
+    1 + key.len() / NAME_BYTES_PER_KEY
 }

@@ -434,3 +434,19 @@ fn deleting_keys_does_not_increase_the_memory_for_a_start() {
     while index.compact_step(None, 3_000, usize::MAX, &mut Vec::new()).is_some() {}
     assert_eq!(index.start_bytes(), 0);
 }
+
+#[test]
+fn a_step_of_a_scan_is_limited_by_the_length_of_its_names() {
+    for (name_bytes, expected) in [(10, 40), (1_000, 10), (100_000, 1)] {
+        let (mut index, mut visited) = (Index::default(), 0);
+        for number in 1..=50 {
+            let revision = Revision { main: number.into(), sub: 0 };
+            index.record(&vec![number; name_bytes], KeyState::after_put(revision, None, false));
+        }
+        let resume = index.scan(&range(&[0], &[0]), Direction::Ascending, None, 50, 40, &mut |_, _| {
+            visited += 1;
+            ControlFlow::Continue(())
+        });
+        assert_eq!((visited, resume.is_some()), (expected, true), "{name_bytes}");
+    }
+}
