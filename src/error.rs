@@ -187,6 +187,9 @@ pub enum ApiError {
     AuthOldRevision,
     #[error("etcdserver: permission denied")]
     PermissionDenied,
+    /// [`ApiError::PermissionDenied`] with the forbidden keys. Not for etcd's API, whose clients compare the text.
+    #[error("etcdserver: permission denied: {0}")]
+    Forbidden(String),
     #[error("etcdserver: root user does not exist")]
     RootUserNotExist,
     /// Authentication cannot be enabled while the user `root` lacks the role `root`.
@@ -470,7 +473,7 @@ impl ApiError {
             | ApiError::PermissionNotGranted
             | ApiError::AuthNotEnabled => Code::FailedPrecondition,
             ApiError::WatchRefused(text) if Reason::NoIssuerKeys.is_in(text) || Reason::TokenEnded.is_in(text) => Code::Unavailable,
-            ApiError::PermissionDenied | ApiError::WatchRefused(_) => Code::PermissionDenied,
+            ApiError::PermissionDenied | ApiError::Forbidden(_) | ApiError::WatchRefused(_) => Code::PermissionDenied,
             ApiError::InvalidAuthToken => Code::Unauthenticated,
             ApiError::NoLeader
             | ApiError::LeaderChanged

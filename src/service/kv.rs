@@ -22,12 +22,12 @@ use tokio::time::timeout;
 
 use self::{
     extended::AdditionQueues,
-    page_token::{PageToken, PageTokenEncoder},
+    page_token::{PageToken, PageTokenEncoder, default_key},
 };
 use crate::{
     apply::{self, Applied, validate},
     config::Config,
-    error::ApiError,
+    error::{ApiError, Code},
     member::{
         Caller, ClientKey, Core, FairSemaphore, UnaryResponse, WorkKind, read_error, run_blocking, wrong_outcome,
     },
@@ -180,8 +180,7 @@ impl KvService {
             let mut query =
                 RangeQuery { name_contains, known_count: omits_count.then_some(0), ..apply::range_query(request) };
             if is_next_page {
-                let token =
-                    PageToken::decode(&page_key.ok_or(ApiError::PageTokenInvalid)?, request, selection.as_deref())?;
+                let token = Box::pin(self.page_token(request, selection.as_deref())).await?;
                 (query.revision, query.after, query.known_count) =
                     (token.revision, Some(token.after), Some(token.count));
             }
@@ -204,7 +203,8 @@ impl KvService {
     }
 
     /// Returns the key for page tokens if the request is paginated. The first such request creates the key through the
-    /// log. A serializable request does not, because it must work without the cluster.
+    /// log, because members of 1.2 accept no other. A serializable request does not, because it must work without the
+    /// cluster.
     async fn page_key(&self, request: &pb::RangeRequest) -> Option<[u8; PAGE_KEY_BYTES]> {
         let is_paginated = request.limit > 0
             && !request.range_end.is_empty()
@@ -221,10 +221,36 @@ impl KvService {
             // Boxed to keep the future of a range small: this happens once in the life of a cluster.
             let proposed = Box::pin(self.core.propose_own(Request::PageKeySet(PageKeySetRequest { key }))).await;
             if let Err(error) = proposed {
-                tracing::warn!(%error, "failed to create the key for page tokens, responding without a token");
+                tracing::warn!(%error, "failed to create the key for page tokens, using the default key");
             }
         }
-        members.page_key()
+        Some(members.page_key().unwrap_or_else(|| default_key(members.cluster_id())))
+    }
+
+    /// Decodes the token of a request. If it may come from a member that is ahead, catches up with the leader first.
+    async fn page_token(
+        &self,
+        request: &pb::RangeRequest,
+        selection: Option<&Selection>,
+    ) -> Result<PageToken, ApiError> {
+        let members = &self.core.members;
+        let decode = || {
+            let replicated = members.page_key();
+            let mut keys = replicated.into_iter().chain([default_key(members.cluster_id())]);
+            let token = keys.find_map(|key| PageToken::decode(&key, request, selection).ok());
+            let may_lag = token.as_ref().map_or(replicated.is_none(), |token| token.revision > self.revision());
+            (token.ok_or(ApiError::PageTokenInvalid), may_lag && request.serializable)
+        };
+        if let (token, false) = decode() {
+            return token;
+        }
+        let caught_up = self.core.ensure_linearizable().await;
+        match (decode(), caught_up) {
+            ((_, true), Err(error)) if error.code() == Code::Unavailable => Err(error),
+            // Another member may be able to serve the page.
+            ((_, true), Err(_)) => Err(ApiError::TimeoutWaitApplied),
+            ((token, _), _) => token,
+        }
     }
 
     /// Returns the maximum number of operations in a txn.

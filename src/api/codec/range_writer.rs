@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use base64_simd::STANDARD;
-use prost::{Message, encode_length_delimiter, length_delimiter_len};
+use prost::{Message, encoding::encode_varint, length_delimiter_len};
 
 use super::{mapping::Value as _, write::Object};
 use crate::{
@@ -80,7 +80,7 @@ impl RangeWriter {
                 let pair_bytes = kv.encoded_len();
                 self.out.reserve(PAIR_FRAME_BYTES + pair_bytes);
                 self.out.push(PAIR_TAG);
-                encode_length_delimiter(pair_bytes, &mut self.out).expect("a vector grows as needed");
+                encode_varint(pair_bytes as u64, &mut self.out);
                 kv.encode(&mut self.out);
             }
             Format::List(format) => format.pair(&mut self.out, kv),

@@ -132,7 +132,7 @@ impl<'a> Context<'a> {
     pub(super) fn respond(self, content_type: HeaderValue, body: impl Into<Bytes>, revision: i64) -> Response {
         let mut headers = HeaderMap::with_capacity(RESPONSE_HEADERS);
         headers.insert(CONTENT_TYPE, content_type);
-        headers.insert(REVISION_HEADER, number_in("", revision));
+        headers.insert(REVISION_HEADER, number_value(revision));
         for (name, value) in SAFE_HEADERS {
             headers.insert(name, value);
         }
@@ -171,12 +171,14 @@ pub(super) fn forbid_storing(response: &mut Response) {
 }
 
 /// Adds the entity tag of a key, which is the revision of its last change.
-pub(super) fn set_etag(response: &mut Response, revision: i64) {
-    response.headers_mut().insert(ETAG, number_in("\"", revision));
+pub(super) fn set_etag(response: &mut Response, revision: i64) -> Result<(), ApiError> {
+    let tag = HeaderValue::try_from(["\"", itoa::Buffer::new().format(revision), "\""].concat())
+        .map_err(|error| ApiError::Internal(format!("failed to write the entity tag: {error}")))?;
+    response.headers_mut().insert(ETAG, tag);
+    Ok(())
 }
 
-/// Returns a number between two copies of `quote`, with one allocation.
-fn number_in(quote: &str, number: i64) -> HeaderValue {
-    let text = [quote, itoa::Buffer::new().format(number), quote].concat();
-    HeaderValue::try_from(text).expect("a number is a valid header value")
+/// Converts a number with one allocation, where `HeaderValue::from` takes two.
+fn number_value(number: i64) -> HeaderValue {
+    HeaderValue::from_str(itoa::Buffer::new().format(number)).unwrap_or_else(|_| number.into())
 }

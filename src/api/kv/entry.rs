@@ -58,9 +58,7 @@ pub(crate) fn write_fields(entry: &mut Object<'_>, kv: KeyValueRef<'_>, values: 
 
 fn write_decoded(entry: &mut Object<'_>, kv: KeyValueRef<'_>, show_secrets: bool) {
     match kubernetes::decode(kv.value, DecodeOptions { mod_revision: kv.mod_revision, show_secrets }) {
-        Ok(Decoded::Object(object)) => {
-            serde_json::to_writer(entry.name("object"), &object).expect("a vector grows as needed");
-        }
+        Ok(Decoded::Object(object)) => entry.name("object").extend_from_slice(object.to_string().as_bytes()),
         Ok(Decoded::Encrypted { provider }) => write::string(entry.name("encrypted"), &provider),
         Ok(Decoded::Other) => data(entry, ["value", "value64"], kv.value),
         Err(error) => write::string(entry.name("decode_error"), &error.to_string()),

@@ -13,7 +13,7 @@ pub(super) const CONTENT_TYPE: &str = "text/event-stream";
 
 /// Returns true if a request asks for server-sent events.
 pub(crate) fn is_client(method: &Method, headers: &HeaderMap) -> bool {
-    let mut accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let mut accepted = headers.get_all(ACCEPT).iter();
     let is_stream = |part: &[u8]| part.eq_ignore_ascii_case(CONTENT_TYPE.as_bytes());
     method == Method::GET && accepted.any(|types| types.as_bytes().windows(CONTENT_TYPE.len()).any(is_stream))
 }

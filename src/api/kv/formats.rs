@@ -74,6 +74,28 @@ impl FolderWriter {
         FolderWriter { revision, ..self.clone() }
     }
 
+    /// Writes the end of the response. `next` is the query of the next page.
+    pub(super) fn end_page(&self, out: &mut Vec<u8>, count: i64, next: Option<&str>) {
+        let (open, close) = match self.format {
+            Format::Keys => return,
+            Format::Map => (b'{', b'}'),
+            Format::Values => (b'[', b']'),
+            Format::Ndjson => {
+                let mut last = write::Object::begin(out);
+                write::number(last.name("revision"), self.revision);
+                write::number(last.name("count"), self.found.unwrap_or(count));
+                last.string("next", next.unwrap_or_default());
+                last.end();
+                out.push(b'\n');
+                return;
+            }
+        };
+        if self.is_empty {
+            out.push(open);
+        }
+        out.extend_from_slice(&[close, b'\n']);
+    }
+
     /// Begins an item of a JSON object or array.
     fn separate(&mut self, out: &mut Vec<u8>, open: u8) {
         out.push(if self.is_empty { open } else { b',' });
@@ -110,23 +132,7 @@ impl ListFormat for FolderWriter {
     }
 
     fn end(&mut self, out: &mut Vec<u8>, count: i64) {
-        let (open, close) = match self.format {
-            Format::Keys => return,
-            Format::Map => (b'{', b'}'),
-            Format::Values => (b'[', b']'),
-            Format::Ndjson => {
-                let mut last = write::Object::begin(out);
-                write::number(last.name("revision"), self.revision);
-                write::number(last.name("count"), self.found.unwrap_or(count));
-                last.end();
-                out.push(b'\n');
-                return;
-            }
-        };
-        if self.is_empty {
-            out.push(open);
-        }
-        out.extend_from_slice(&[close, b'\n']);
+        self.end_page(out, count, None);
     }
 }
 

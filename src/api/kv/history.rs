@@ -44,7 +44,7 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
         .await?;
     if history.versions.is_empty() {
         let is_compacted = before.is_some() && history.compact_revision > 0;
-        return Err(if is_compacted { ApiError::Compacted.into() } else { not_found(&key) });
+        return Err(if is_compacted { ApiError::Compacted.into() } else { not_found(&key).read_at(history.revision) });
     }
     let (revision, query) = (history.revision, context.head.uri.query().unwrap_or_default());
     let (text, next) = if values.are_decoded() {
@@ -58,7 +58,7 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
         write_page(&key, &history, values, kv.stamps(), query)
     };
     let mut response = context.respond(HeaderValue::from_static("application/json"), text, revision);
-    set_link(&mut response, next, true);
+    set_link(&mut response, next, true)?;
     Ok(response)
 }
 

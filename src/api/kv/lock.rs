@@ -91,7 +91,7 @@ pub(super) fn check_holder(holder: &[u8], source: &str) -> Result<(), Failure> {
 pub(super) async fn show(context: Context<'_>, name: Bytes) -> Result<Response, Failure> {
     context.parameters.finish()?;
     let (revision, holder) = context.api.services.lock.holder(&context.call.caller, &name).await?;
-    let holder = holder.ok_or_else(|| not_held(&name))?;
+    let holder = holder.ok_or_else(|| not_held(&name).read_at(revision))?;
     context.call.memory.reserve(holder.value.len()).await?;
     let mut text = Vec::new();
     let mut object = Object::begin(&mut text);
@@ -104,7 +104,7 @@ pub(super) async fn show(context: Context<'_>, name: Bytes) -> Result<Response, 
     object.end();
     text.push(b'\n');
     let mut response = context.respond(HeaderValue::from_static("application/json"), text, revision);
-    set_etag(&mut response, holder.mod_revision);
+    set_etag(&mut response, holder.mod_revision)?;
     Ok(response)
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod entry;
 pub(crate) mod event_source;
 mod events;
 mod folder;
+mod forbidden;
 mod formats;
 mod history;
 mod hold;
@@ -124,6 +125,7 @@ fn handle(call: &mut Call, head: Parts, body: Body) -> Step<'_, Response> {
         match dispatch(call, &head, body).await {
             Ok(response) => Ok(response),
             Err(Failure::Problem(problem)) => Ok(problem.into_response()),
+            Err(Failure::Service(ApiError::PermissionDenied)) => Err(forbidden::of_url(call, &head)),
             Err(Failure::Service(error)) => Err(error),
         }
     })

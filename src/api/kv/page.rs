@@ -5,13 +5,14 @@ use std::{fmt::Display, ops::ControlFlow, time::Instant};
 use axum::response::Response;
 use bytes::Bytes;
 use hyper::header::{HeaderValue, LINK};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::{
     context::Context,
     decode,
     entry::{Values, write_entry_as},
     formats::FolderWriter,
-    problem::{Failure, unavailable},
+    problem::Failure,
 };
 use crate::{
     api::{
@@ -32,6 +33,21 @@ const PAGE_MEMORY_BYTES: usize = 3 << 20;
 /// Maximum size of the header `link`, in bytes. If the body also contains the link, a larger header is omitted, because
 /// clients and proxies refuse it.
 const LINK_HEADER_BYTES_MAX: usize = 2 << 10;
+/// Characters that clients send in a query, although a URL must not contain them. All non-ASCII bytes are encoded too.
+const NOT_IN_QUERY: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'#')
+    .add(b'<')
+    .add(b'>')
+    .add(b'[')
+    .add(b'\\')
+    .add(b']')
+    .add(b'^')
+    .add(b'`')
+    .add(b'{')
+    .add(b'|')
+    .add(b'}');
 /// Number of keys that are read from the cursor at a time.
 const STEP_KEYS: usize = 1_000;
 /// Size of the largest value that the first attempt of a page can decode, in bytes.
@@ -53,8 +69,6 @@ struct Page {
     text: Vec<u8>,
     /// Store revision of the data in the page.
     revision: i64,
-    /// True if there is a next page.
-    is_cut: bool,
     /// Query of the next page.
     next: Option<String>,
 }
@@ -119,21 +133,19 @@ pub(super) async fn page(
         // Requests that hold memory while they wait for more could deadlock.
         context.call.memory.release();
     };
-    if page.is_cut && page.next.is_none() {
-        return Err(unavailable("There is a next page, but no token for it yet. Repeat the request without 'stale'."));
-    }
     let mut response = context.respond(content_type, page.text, page.revision);
-    set_link(&mut response, page.next, is_next_in_body);
+    set_link(&mut response, page.next, is_next_in_body)?;
     Ok(response)
 }
 
 /// Adds the header that links to the next page, if there is one.
-pub(super) fn set_link(response: &mut Response, next: Option<String>, is_next_in_body: bool) {
-    if let Some(next) = next.filter(|next| !is_next_in_body || next.len() <= LINK_HEADER_BYTES_MAX)
-        && let Ok(link) = HeaderValue::from_str(&format!("<{next}>; rel=\"next\""))
-    {
+pub(super) fn set_link(response: &mut Response, next: Option<String>, is_next_in_body: bool) -> Result<(), ApiError> {
+    if let Some(next) = next.filter(|next| !is_next_in_body || next.len() <= LINK_HEADER_BYTES_MAX) {
+        let link = HeaderValue::try_from(format!("<{next}>; rel=\"next\""))
+            .map_err(|error| ApiError::Internal(format!("failed to write the link to the next page: {error}")))?;
         response.headers_mut().insert(LINK, link);
     }
+    Ok(())
 }
 
 impl Content {
@@ -152,9 +164,9 @@ impl Content {
                 writer.pair(&mut text, kv);
                 kv.key.len() + kv.value.len()
             })?;
-            writer.end(&mut text, read.cursor.more_and_count().1);
-            let is_cut = read.cursor.page_end().is_some();
-            return Ok(Page { text, revision, is_cut, next: next_query(read, query) });
+            let next = next_query(read, query);
+            writer.end_page(&mut text, read.cursor.more_and_count().1, next.as_deref());
+            return Ok(Page { text, revision, next });
         }
         let mut page = Object::begin(&mut text);
         write::number(page.name("revision"), revision);
@@ -188,7 +200,7 @@ impl Content {
         page.string("next", next.as_deref().unwrap_or_default());
         page.end();
         text.push(b'\n');
-        Ok(Page { text, revision, is_cut: read.cursor.page_end().is_some(), next })
+        Ok(Page { text, revision, next })
     }
 }
 
@@ -234,9 +246,9 @@ fn next_query(read: &RangeRead, query: &str) -> Option<String> {
     Some(query_with_token(query, token))
 }
 
-/// Returns a query with another value of `continue`.
+/// Returns a query with another value of `continue`, in characters that are valid in a URL and in a header.
 pub(super) fn query_with_token(query: &str, token: impl Display) -> String {
-    let others = query.split('&').filter(|pair| !pair.is_empty() && !pair.starts_with("continue="));
+    let others = query.split('&').filter(|pair| !pair.is_empty() && pair.split('=').next() != Some("continue"));
     let next: String = others.flat_map(|pair| [pair, "&"]).collect();
-    format!("?{next}continue={token}")
+    format!("?{}continue={token}", utf8_percent_encode(&next, NOT_IN_QUERY))
 }

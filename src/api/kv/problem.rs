@@ -14,6 +14,7 @@ use hyper::{
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use super::context::REVISION_HEADER;
 use crate::{
     api::{codec::reply, connection::state::Api, request::credentials::token_cookie},
     error::{ApiError, Code, Reason},
@@ -49,6 +50,9 @@ pub(super) struct Problem {
     failed: Option<Box<RawValue>>,
     #[serde(skip)]
     header: Option<(HeaderName, HeaderValue)>,
+    /// Revision of the store at the read that has led to the error.
+    #[serde(skip)]
+    read_revision: Option<i64>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -60,11 +64,32 @@ impl Problem {
     fn new(status: StatusCode, code: &'static str, detail: impl Into<String>) -> Problem {
         let title = status.canonical_reason().unwrap_or_default();
         let (revision, compact_revision, failed, header) = (None, None, None, None);
-        Problem { title, status, code, detail: detail.into(), revision, compact_revision, limit: None, failed, header }
+        Problem {
+            title,
+            status,
+            code,
+            detail: detail.into(),
+            revision,
+            compact_revision,
+            limit: None,
+            failed,
+            header,
+            read_revision: None,
+        }
     }
 
     fn with_header(self, name: HeaderName, value: HeaderValue) -> Problem {
         Problem { header: Some((name, value)), ..self }
+    }
+}
+
+impl Failure {
+    /// Adds the revision of the store at which a read has found the problem, so that the client can watch from there.
+    pub(super) fn read_at(mut self, revision: i64) -> Failure {
+        if let Failure::Problem(problem) = &mut self {
+            problem.read_revision = Some(revision);
+        }
+        self
     }
 }
 
@@ -130,7 +155,9 @@ pub(super) fn of_service(error: &ApiError, advice: Option<String>, api: &Api, ki
         }
         _ => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
     };
-    let problem = Problem::new(status, code, detail(error, advice));
+    let lacks_revision = status == StatusCode::GONE || *error == ApiError::FutureRevision;
+    let read_revision = lacks_revision.then(|| api.services.kv.revision());
+    let problem = Problem { read_revision, ..Problem::new(status, code, detail(error, advice)) };
     match status {
         StatusCode::GONE => Problem { compact_revision: Some(api.services.kv.compact_revision()), ..problem },
         _ if exceeds_rate(error) => {
@@ -181,7 +208,8 @@ pub(super) fn unavailable(detail: impl Into<String>) -> Failure {
 pub(super) fn other_history(revision: i64) -> Failure {
     let detail =
         "This store does not have the revision of 'since': it was restored or replaced. Read the current state.";
-    Problem { revision: Some(revision), ..Problem::new(StatusCode::GONE, "other_history", detail) }.into()
+    let problem = Problem::new(StatusCode::GONE, "other_history", detail);
+    Problem { revision: Some(revision), read_revision: Some(revision), ..problem }.into()
 }
 
 /// Returns the error for a request that is invalid.
@@ -256,6 +284,9 @@ impl IntoResponse for Problem {
         let mut response = reply::whole(self.status, content_type, body.into());
         if let Some((name, value)) = self.header {
             response.headers_mut().insert(name, value);
+        }
+        if let Some(revision) = self.read_revision {
+            response.headers_mut().insert(REVISION_HEADER, revision.into());
         }
         response
     }

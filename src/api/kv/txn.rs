@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::{
     conditions,
     context::Context,
+    forbidden,
     problem::{self, Failure, bad_request, conditions_failed, unavailable},
     txn_result::{failed_entries, results},
     value::revision_of,
@@ -66,8 +67,8 @@ fn check(context: &Context<'_>) -> Result<(), Failure> {
 async fn run(context: &mut Context<'_>, body: Body) -> Result<(Vec<u8>, i64), Failure> {
     let body = context.read_body(body).await?;
     let api = context.api;
-    let (txn, mut extension) = match simple_txn::parse(&body, api.limits.items_max, |id| api.services.lease.resolve(id))
-    {
+    let parse = || simple_txn::parse(&body, api.limits.items_max, |id| api.services.lease.resolve(id));
+    let (txn, mut extension) = match parse() {
         Ok(parsed) => parsed,
         Err(TxnError::TooManyItems) => return Err(ApiError::TooManyOps.into()),
         Err(TxnError::Invalid(reason)) => return Err(bad_request(format!("The body is not a transaction: {reason}."))),
@@ -77,7 +78,10 @@ async fn run(context: &mut Context<'_>, body: Body) -> Result<(Vec<u8>, i64), Fa
     if !extension.is_empty() {
         context.require_extensions("a step with 'ttl' or 'add'").await?;
     }
-    let response = context.execute_txn(txn, &mut extension).await?;
+    let response = context.execute_txn(txn, &mut extension).await.map_err(|error| match error {
+        ApiError::PermissionDenied => parse().map_or(error, |(txn, _)| forbidden::of_txn(context.call, txn)),
+        error => error,
+    })?;
     if !response.succeeded {
         return Err(conditions_failed(failed_entries(&compare, &response.responses)));
     }

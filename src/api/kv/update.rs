@@ -78,7 +78,7 @@ async fn renew(mut context: Context<'_>, key: Bytes, conditions: &Conditions) ->
         return context.json(StatusCode::OK, &Renewed { ttl }, revision);
     }
     let (revision, found) = read_if(&mut context, &key, conditions).await?;
-    let kv = found.ok_or_else(|| with_renewal_advice(not_found(&key)))?;
+    let kv = found.ok_or_else(|| with_renewal_advice(not_found(&key).read_at(revision)))?;
     if kv.lease == 0 {
         return Err(bad_request(format!(
             "'{}' has no TTL. To set one, write the key with ?ttl=30",
@@ -87,7 +87,7 @@ async fn renew(mut context: Context<'_>, key: Bytes, conditions: &Conditions) ->
     }
     let renewal = LeaseKeepAliveRequest { id: kv.lease };
     match lease.keep_alive(&context.call.caller, renewal).await?.ttl {
-        0 => Err(not_found(&key)),
+        0 => Err(not_found(&key).read_at(revision)),
         ttl => context.json(StatusCode::OK, &Renewed { ttl }, revision),
     }
 }
@@ -116,7 +116,7 @@ async fn add(
     };
     let plain_text = HeaderValue::from_static("text/plain; charset=utf-8");
     let mut response = context.respond(plain_text, [&sum[..], b"\n"].concat(), revision);
-    set_etag(&mut response, revision);
+    set_etag(&mut response, revision)?;
     Ok(response)
 }
 

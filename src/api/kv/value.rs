@@ -96,13 +96,14 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
             Box::pin(wait_for_change(&mut context, &request, store_revision, deadline)).await?;
             continue;
         }
-        break (store_revision, found.ok_or_else(|| not_found(&request.key))?, is_known);
+        break (store_revision, found.ok_or_else(|| not_found(&request.key).read_at(store_revision))?, is_known);
     };
-    conditions::check_read(context.headers(), &kv.key, kv.mod_revision)?;
+    conditions::check_read(context.headers(), &kv.key, kv.mod_revision)
+        .map_err(|failure| failure.read_at(store_revision))?;
     let decoded = match values {
-        Values::Decoded { show_secrets } => {
-            Box::pin(decode::key(context.call, kv.clone(), show_secrets, as_entry)).await?
-        }
+        Values::Decoded { show_secrets } => Box::pin(decode::key(context.call, kv.clone(), show_secrets, as_entry))
+            .await
+            .map_err(|failure| failure.read_at(store_revision))?,
         _ => None,
     };
     let mut response = if let Some(text) = decoded {
@@ -116,7 +117,7 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
         let content_type = requested_type.unwrap_or_else(|| content_type::of_value(&kv.key, &kv.value));
         context.respond(content_type, kv.value, store_revision)
     };
-    set_etag(&mut response, kv.mod_revision);
+    set_etag(&mut response, kv.mod_revision)?;
     if is_known {
         set_not_modified(&mut response);
     }
@@ -221,7 +222,7 @@ fn written(context: Context<'_>, written: Written, is_new: bool) -> Result<Respo
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     let revision = written.revision;
     let mut response = context.json(status, &written, revision)?;
-    set_etag(&mut response, revision);
+    set_etag(&mut response, revision)?;
     Ok(response)
 }
 

@@ -6,18 +6,19 @@ use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::{
-    Version,
+    Method, Version,
     header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue},
 };
 use tokio::{task::yield_now, time::Instant};
 
 use super::{
     changes::{Changes, Delivered, WatchedKeys},
-    context::{Context, forbid_storing},
+    context::{Context, REVISION_HEADER, forbid_storing},
     decode::{self, PART_BYTES},
     entry::Values,
     event_source,
     events::{EventFormat, EventWriter},
+    forbidden,
     parameters::WAIT_MAX,
     problem::{Failure, bad_request},
     resume::{Gap, RESET_ID, ResumePoint},
@@ -93,7 +94,10 @@ pub(super) async fn open(context: &mut Context<'_>, target: Target, format: Even
     context.call.record.key(&key, &range_end);
     let watcher = Watcher::of(context.call)?;
     let mut keys = WatchedKeys { watcher, writer, key, range_end, selection, with_previous, is_stale, reserved: None };
-    context.call.wait(keys.check()).await?;
+    context.call.wait(keys.check()).await.map_err(|error| match error {
+        ApiError::PermissionDenied => forbidden::of_target(context.call, &target, &Method::GET),
+        error => error,
+    })?;
     let kv = &context.api.services.kv;
     let (since, gap) =
         (resume_point.map(|point| point.revision), resume_point.and_then(|point| point.gap(kv, is_stale)));
@@ -131,6 +135,7 @@ pub(super) async fn watch(mut context: Context<'_>, target: Target, format: Even
         Opened::Stream(stream) => stream,
         Opened::LongPoll { keys, since, wait } => return next_change(context, *keys, since, wait).await,
     };
+    let revision = stream.began_at.unwrap_or_else(|| context.api.services.kv.revision());
     let is_head = context.head.extensions.get::<IsHead>().is_some();
     let mut response = Response::new(if is_head {
         // An empty body that is no stream would announce the length 0.
@@ -146,6 +151,7 @@ pub(super) async fn watch(mut context: Context<'_>, target: Target, format: Even
     response.headers_mut().extend([
         (CONTENT_TYPE, HeaderValue::from_static(content_type)),
         (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
+        (REVISION_HEADER, revision.into()),
         UNBUFFERED,
     ]);
     Ok(if context.head.version == Version::HTTP_11 && !is_head {

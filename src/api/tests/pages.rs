@@ -1,8 +1,11 @@
-//! Tests of reads in pages: their counts, and the initial state of a watch.
+//! Tests of reads in pages: their tokens, links and counts, and the initial state of a watch.
 
 use serde_json::{Value, json};
 
-use super::{harness::Member, sockets::Socket};
+use super::{
+    harness::{Member, header},
+    sockets::Socket,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_client_that_asks_for_it_gets_no_count() {
@@ -53,5 +56,59 @@ async fn a_compaction_during_the_initial_state_resets_it() {
     }
     assert_eq!(socket.json().await, json!({"type": "synced", "revision": revision}));
     drop((client, socket));
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_serializable_page_of_a_new_store_has_a_token() {
+    let member = Member::start().await;
+    let mut client = member.connect().await;
+    for key in ["a", "b", "c"] {
+        client.request("PUT", &format!("/kv/{key}"), "", "").await;
+    }
+    let mut page = async |serializable: bool, token: &Value| {
+        let request =
+            json!({"key": "YQ==", "range_end": "eg==", "limit": 1, "serializable": serializable, "continue": token});
+        serde_json::from_str::<Value>(&client.request("POST", "/v3/kv/range", "", &request.to_string()).await.body)
+            .unwrap()
+    };
+    let first = page(true, &json!("")).await;
+    assert_eq!(page(true, &first["continue"]).await["kvs"][0]["key"], "Yg==");
+    // This request creates the replicated key. Earlier tokens stay valid.
+    let second = page(false, &first["continue"]).await;
+    assert_eq!(page(true, &first["continue"]).await, second);
+    let last = page(true, &second["continue"]).await;
+    assert_eq!((&last["kvs"][0]["key"], &last["continue"]), (&json!("Yw=="), &Value::Null));
+    drop(client);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_page_but_the_last_links_to_the_next_whatever_bytes_the_query_has() {
+    let member = Member::start().await;
+    let mut client = member.connect().await;
+    for key in ["1", "2", "3", "3", "3"] {
+        client.request("PUT", &format!("/kv/caf%C3%A9%7C/{key}"), "", "v").await;
+    }
+    let forms = ["", "&as=keys", "&as=map", "&as=values", "&as=ndjson", "&delimiter=/", "&match=**", "&contains=é"];
+    let reads = ["&stale", "&stale&revision=4", "&stale&at=-0s", "&continue", ""];
+    let lists = reads.iter().flat_map(|read| forms.map(|form| format!("?prefix=café|/{form}{read}")));
+    for first in lists.chain(["?key=café|/3&history".into()]) {
+        let (mut query, mut pages) = (Some(format!("{first}&limit=1")), 0);
+        while let Some(current) = query {
+            let page = client.request("GET", &format!("/kv{current}"), "", "").await;
+            assert_eq!(page.status, 200, "{current}: {}", page.body);
+            query =
+                header(&page.head, "link").map(|link| link[1..].strip_suffix(">; rel=\"next\"").unwrap().to_owned());
+            assert!(query.as_ref().is_none_or(|query| query.contains("=caf%C3%A9%7C/")), "{query:?}");
+            if !first.contains("&as=") || first.contains("ndjson") {
+                let last_line: Value = serde_json::from_str(page.body.lines().last().unwrap()).unwrap();
+                assert_eq!(last_line["next"].as_str(), query.as_deref(), "{current}");
+            }
+            pages += 1;
+        }
+        assert_eq!(pages, 3, "{first}");
+    }
+    drop(client);
     member.stop().await;
 }

@@ -552,8 +552,7 @@ async fn searches_whole_folders() {
     let (_, lines) = ask(client, "GET", "/kv/a/?as=ndjson&contains=xy").await;
     assert!(lines.ends_with("\"count\":600}\n"), "{}", lines.lines().last().unwrap_or_default());
 
-    // Only a read through the log can create the key for page tokens.
-    assert_eq!(ask(client, "GET", "/kv/a/?stale").await.0, 503);
+    assert!(ask(client, "GET", "/kv/a/?stale").await.1.contains("\"next\":"));
     let (_, page) = ask(client, "GET", "/kv/a/?contains=x").await;
     assert!(page.contains("\"next\":") && !page.contains("\"count\":"), "{}", &page[..100]);
     assert_eq!(ask(client, "GET", "/kv/a/?stale").await.0, 200);

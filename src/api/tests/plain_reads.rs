@@ -98,3 +98,41 @@ async fn a_small_value_does_not_keep_its_large_txn_in_memory() {
     assert_eq!((&value[..], value.capacity()), (&b"x"[..], 1));
     member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_read_has_the_revision_of_the_store() {
+    let member = Member::start().await;
+    for _ in 0..2 {
+        member.connect().await.request("PUT", "/kv/a", "", "v").await;
+    }
+    assert_eq!(member.status_of("/v3/kv/compaction", r#"{"revision":3}"#).await, 200);
+    for (path, headers, status) in [
+        ("/kv/a", "If-None-Match: 3\r\n", 304),
+        ("/kv/a", "If-Match: 2\r\n", 412),
+        ("/kv/a?revision=2", "", 410),
+        ("/kv/a?revision=9", "", 400),
+        ("/kv/a?history", "", 200),
+        ("/kv/a?watch", "", 200),
+        ("/kv/a?watch&since=9", "", 410),
+        ("/kv/none", "", 404),
+        ("/kv/none?stale&meta", "", 404),
+        ("/kv/none?wait=1ms", "", 404),
+        ("/kv/none?history", "", 404),
+        ("/kv/none/", "", 200),
+        ("/kv/none/?as=keys", "", 200),
+        ("/kv/none/?usage", "", 200),
+        ("/kv/none/?initial", "Accept: text/event-stream, café\r\n", 200),
+        ("/lock/none", "", 404),
+        ("/quota", "", 200),
+        ("/revision", "", 200),
+    ] {
+        for method in ["GET", "HEAD"] {
+            let mut client = member.connect().await;
+            client.send(format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n").as_bytes()).await;
+            let head = client.head().await;
+            let found = (super::harness::status(&head), header(&head, "revgate-revision"));
+            assert_eq!(found, (status, Some("3")), "{method} {path}");
+        }
+    }
+    member.stop().await;
+}

@@ -32,6 +32,7 @@ async fn each_format_has_the_selected_keys_once() {
         ("/kv?key=c&key=c&key=missing&as=keys", "c\n"),
         ("/kv?prefix=&prefix=%FF&key=%FF%FF&contains=c&as=keys", "c\nc2\n"),
         ("/kv?prefix=a/&prefix=a/1/&match=x&key=c&as=keys", "a/1/x\nc\n"),
+        ("/kv/?match=**/status&match=**/c&as=keys", "a/1/status\nb/2/status\nc\n"),
         ("/kv/a/?match=*/status&as=map", "{\"1/status\":\"v\"}\n"),
         ("/kv?prefix=a/&prefix=b/&match=*/status&as=map", "{\"a/1/status\":\"v\",\"b/2/status\":\"v\"}\n"),
         ("/kv?prefix=a/&key=c&match=none&as=values", "[\"v\"]\n"),
@@ -58,6 +59,9 @@ async fn unsupported_combinations_are_refused() {
         ("GET", &format!("/kv?{half}&{}", repeated("prefix", 33)), 400),
         ("GET", &format!("/kv?{most}&prefix=a"), 400),
         ("GET", &format!("/kv/a/?{}", repeated("match", 65)), 400),
+        ("GET", &format!("/kv/a/?match={}", "*".repeat(4_096)), 200),
+        ("GET", &format!("/kv/a/?match={}", "*".repeat(4_097)), 400),
+        ("GET", &format!("/kv/a/?match={}&match=x&watch", "*".repeat(4_096)), 400),
         ("DELETE", "/kv?prefix=a/&prefix=b&recursive", 400),
         ("DELETE", "/kv/a/?match=x&recursive", 400),
         ("DELETE", "/kv?key=b&key=b", 400),
@@ -144,7 +148,26 @@ async fn permissions_apply_to_each_prefix_and_key() {
             assert_eq!(response.status, status, "{query}{form}");
         }
     }
+    let txn = r#"{"if":[{"key":"a/","exists":false}],"do":[{"get":"c/1"},{"get":"d/"}]}"#;
+    for (method, path, body, denied) in [
+        ("GET", "/kv?prefix=a/&prefix=b/&prefix=c/", "", "read the prefix 'b/'"),
+        ("GET", "/kv?prefix=a/&key=b/y&watch", "", "read the key 'b/y'"),
+        ("GET", "/kv/", "", "read the prefix ''"),
+        ("GET", "/kv/b/y?history", "", "read the key 'b/y'"),
+        ("GET", "/lock/b", "", "read the prefix 'b/'"),
+        ("PUT", "/kv/a/1", "", "write the key 'a/1'"),
+        ("DELETE", "/kv/a/?recursive", "", "write the prefix 'a/'"),
+        ("POST", "/kv", txn, "read the prefix 'd/'"),
+    ] {
+        let response = member.connect().await.request(method, path, &alice, body).await;
+        let detail = format!(r#""detail":"etcdserver: permission denied: you may not {denied}""#);
+        assert!(response.status == 403 && response.body.contains(&detail), "{path}: {}", response.body);
+    }
+    let of_etcd = member.connect().await.request("POST", "/v3/kv/range", &alice, r#"{"key":"Yg=="}"#).await;
+    assert!(of_etcd.body.contains(r#""etcdserver: permission denied""#), "{}", of_etcd.body);
     let headers = [("authorization", &token[..])];
+    let refusal = Socket::with_headers(&member, "/kv?prefix=a/&prefix=b/", &headers).await.unwrap().json().await;
+    assert_eq!(refusal["detail"], "etcdserver: permission denied: you may not read the prefix 'b/'");
     let mut socket = Socket::with_headers(&member, "/kv?prefix=a/&prefix=c/", &headers).await.unwrap();
     post("/v3/auth/role/revoke", json!({"role": "r", "key": "Yi94"})).await;
     post("/kv", json!({"do": [{"put": "b/secret", "value": ""}, {"put": "c/1", "value": ""}]})).await;
@@ -166,5 +189,23 @@ async fn each_prefix_and_key_counts_as_a_watch() {
     assert_eq!((used() as f64 / of_one as f64).round(), 1.0 + 17.0);
     drop((single, socket));
     member.until(|_| used() == 0).await;
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_costly_name_ends_its_page_and_is_matched_like_any_other() {
+    let member = Member::start().await;
+    let [first, last] = ["a", "c"].map(|start| format!("{start}{}.yaml", "x".repeat(5_000)));
+    put_all(&member, [&first, &format!("b{}.txt", "x".repeat(5_000)), &last]).await;
+    // With this many states, one name exceeds the work that is allowed under the lock.
+    let query = format!("?match=*.yaml&match={}", "y".repeat(4_000));
+    assert_eq!(member.get(&format!("/kv/{query}&as=keys")).await.body, format!("{first}\n{last}\n"));
+    let (mut next, mut sizes) = (Some(query), Vec::new());
+    while let Some(query) = next {
+        let page = page(&member, &format!("/kv/{query}")).await;
+        sizes.push(page["keys"].as_array().unwrap().len());
+        next = page["next"].as_str().map(str::to_owned);
+    }
+    assert_eq!(sizes, [1, 0, 1, 0]);
     member.stop().await;
 }

@@ -3,13 +3,21 @@
 //! A token contains the revision of the first page, the last key of the previous page, and the total count. It is valid
 //! for the same request with any limit, on any member of the cluster. Members keep no state for tokens. A token expires
 //! when its revision is compacted.
+//!
+//! The signature ties a token to its request and its cluster. It grants no access, because anyone can sign with the
+//! [`default_key`].
 
 use aws_lc_rs::{constant_time, hmac};
 use base64_simd::URL_SAFE_NO_PAD;
 use bytes::{Buf, Bytes};
 use prost::Message as _;
 
-use crate::{error::ApiError, members::PAGE_KEY_BYTES, mvcc::Selection, proto::etcdserverpb::RangeRequest};
+use crate::{
+    error::ApiError,
+    members::PAGE_KEY_BYTES,
+    mvcc::{KeyRange, Selection},
+    proto::etcdserverpb::RangeRequest,
+};
 
 const TOKEN_VERSION: u8 = 1;
 /// Length of the truncated HMAC-SHA256 in a token, in bytes.
@@ -25,6 +33,13 @@ pub(in crate::service) struct PageToken {
     pub(in crate::service) after: Bytes,
     /// Number of keys in the whole range at that revision.
     pub(in crate::service) count: i64,
+}
+
+/// Returns the key for the tokens of a member that has no replicated key.
+pub(super) fn default_key(cluster_id: u64) -> [u8; PAGE_KEY_BYTES] {
+    let mut key = [0; PAGE_KEY_BYTES];
+    key[..size_of::<u64>()].copy_from_slice(&cluster_id.to_be_bytes());
+    key
 }
 
 /// Encodes the page tokens in the response to one request.
@@ -82,7 +97,9 @@ impl PageToken {
             return Err(ApiError::PageTokenInvalid);
         }
         let (revision, count) = (fields.get_i64(), fields.get_i64());
-        if request.revision > 0 && request.revision != revision {
+        // The page begins after this key, so a key outside the range would lead past the permissions.
+        let is_in_range = KeyRange::new(request.key.clone(), request.range_end.clone()).contains(fields);
+        if !is_in_range || (request.revision > 0 && request.revision != revision) {
             return Err(ApiError::PageTokenInvalid);
         }
         Ok(PageToken { revision, after: Bytes::copy_from_slice(fields), count })
@@ -153,6 +170,15 @@ mod tests {
         }
         let other_secret = [8; PAGE_KEY_BYTES];
         assert_eq!(PageToken::decode(&other_secret, &next_page(&token), None), Err(ApiError::PageTokenInvalid));
+    }
+
+    #[test]
+    fn rejects_a_signed_token_that_leads_out_of_the_range() {
+        for (after, is_valid) in [("", false), ("A", false), ("a", true), ("yz", true), ("z", false), ("zz", false)] {
+            let token = PageTokenEncoder::new(&default_key(1), &request(), None, 9).encode(after.as_bytes(), 3);
+            assert_eq!(PageToken::decode(&default_key(1), &next_page(&token), None).is_ok(), is_valid, "{after}");
+            assert!(PageToken::decode(&default_key(2), &next_page(&token), None).is_err());
+        }
     }
 
     #[test]

@@ -9,8 +9,13 @@ use std::{
     time::Duration,
 };
 
-use super::cluster::{Cluster, Defect, seeds, simulate};
-use crate::consensus::sim::spawn;
+use super::cluster::{Cluster, Defect, Member, seeds, simulate};
+use crate::{
+    consensus::sim::spawn,
+    error::{ApiError, Code},
+    member::Caller,
+    proto::etcdserverpb::RangeRequest,
+};
 
 const FAULTS_PER_RUN: usize = 4;
 
@@ -77,4 +82,39 @@ pub(super) async fn run(defect: Option<Defect>) {
 #[test]
 fn no_read_misses_an_acknowledged_write() {
     seeds().for_each(|seed| simulate(seed, run(None)));
+}
+
+/// Returns the key on a page of one key, and the token of the next page.
+async fn page(member: &Member, serializable: bool, token: &str) -> Result<(String, String), ApiError> {
+    let range = RangeRequest { key: "a".into(), range_end: "z".into(), limit: 1, serializable, ..Default::default() };
+    let request = RangeRequest { r#continue: token.into(), ..range };
+    let mut read = member.call(member.services.kv.range(&Caller::default(), &request)).await?;
+    let mut key = String::new();
+    while read.cursor.next_chunk(1, &mut |kv| key = String::from_utf8_lossy(kv.key).into()).unwrap() {}
+    let token = read.cursor.page_end().map(|after| read.page_tokens.unwrap().encode(after, 2));
+    Ok((key, token.unwrap_or_default()))
+}
+
+#[test]
+fn a_member_that_lacks_the_revision_or_the_key_of_a_token_waits_or_is_unavailable() {
+    // A linearizable first page creates the replicated key, which the follower then lacks too.
+    for is_first_serializable in [true, false] {
+        simulate(1, async move {
+            let cluster = Cluster::start(3, None).await;
+            let leader = cluster.settle().await;
+            let follower = cluster.members().into_iter().find(|member| member.id != leader.id).unwrap();
+            cluster.isolate(follower.id);
+            let pages = async {
+                leader.put("a", "").await.unwrap();
+                leader.put("b", "").await.unwrap();
+                let (_, token) = page(&leader, is_first_serializable, "").await.unwrap();
+                assert_eq!(page(&follower, true, &token).await.unwrap_err().code(), Code::Unavailable);
+                cluster.network.lock().cut.clear();
+                assert_eq!(page(&follower, true, &token).await, Ok(("b".into(), String::new())));
+                assert_eq!(page(&follower, true, "AAAA").await, Err(ApiError::PageTokenInvalid));
+            };
+            cluster.run_during(Duration::from_secs(60), pages).await.unwrap();
+            cluster.finish().await;
+        });
+    }
 }

@@ -37,6 +37,7 @@ struct Record {
     value64: Option<String>,
     lease: Option<Value>,
     count: Option<usize>,
+    next: Option<IgnoredAny>,
     error: Option<IgnoredAny>,
     // The store assigns new numbers.
     revision: Option<IgnoredAny>,
@@ -66,7 +67,7 @@ pub(super) fn parse(
     let line = |part: &str| text[..part.as_ptr().addr() - text.as_ptr().addr()].matches('\n').count() + 1;
     let invalid = |error: serde_json::Error| format!("line {}: {}: {EXPECTED}", error.line(), cause(&error));
     let mut entries: Vec<(KeyValue, &str)> = Vec::new();
-    let mut counted = 0;
+    let (mut counted, mut cut_line) = (0, None);
     for item in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
         let item = item.map_err(invalid)?;
         let is_array = item.get().starts_with('[');
@@ -78,7 +79,8 @@ pub(super) fn parse(
                 Record { error: Some(_), .. } => {
                     return Err(at_line("the export has failed here: export again".into()));
                 }
-                Record { count: Some(count), key: None, key64: None, value: None, value64: None, .. } => {
+                Record { count: Some(count), next, key: None, key64: None, value: None, value64: None, .. } => {
+                    cut_line = next.map(|_| json);
                     let found = entries.len() - std::mem::replace(&mut counted, entries.len());
                     if count != found {
                         let advice = "if you have edited the file, remove this line";
@@ -88,6 +90,12 @@ pub(super) fn parse(
                 record => entries.push((record.entry(target, prefix).map_err(at_line)?, json)),
             }
         }
+    }
+    if let Some(json) = cut_line.filter(|_| must_be_whole) {
+        return Err(format!(
+            "line {}: another page follows, whose keys --delete would delete: export without a limit",
+            line(json)
+        ));
     }
     if let Some(json) = must_be_whole.then(|| broken_end(&mut entries[counted..])).flatten() {
         return Err(format!(
@@ -167,8 +175,8 @@ impl Record {
         let key = key.filter(|key| !key.is_empty());
         let key = key.ok_or_else(|| format!("the key is missing or empty: {EXPECTED}"))?;
         let name = shown(&key);
-        if self.count.is_some() {
-            return Err(format!("{name} has the unknown field `count`: {EXPECTED}"));
+        if let Some(field) = self.count.map(|_| "count").or(self.next.map(|_| "next")) {
+            return Err(format!("{name} has the unknown field `{field}`: {EXPECTED}"));
         }
         if !target.contains(&key) {
             let advice = match target.is_folder() {
@@ -204,4 +212,19 @@ pub(super) fn lease_id(lease: Option<Value>, key: &[u8]) -> Result<i64, String> 
         Some(number) => number.as_i64(),
     };
     id.ok_or_else(|| format!("the lease of {} is not an ID: correct or remove it", shown(key)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_that_is_not_the_last_is_no_whole_export() {
+        let page = |key: &str, next: &str| format!("{{\"key\":\"{key}\",\"value\":\"\"}}\n{{\"count\":1{next}}}\n");
+        let keys = |text: &str, must_be_whole| parse(text, &Target::of(b"a/"), must_be_whole, false).map(|it| it.len());
+        let first = page("a/1", r#","next":"?continue=x""#);
+        assert!(keys(&first, true).is_err_and(|error| error.starts_with("line 2: another page follows")));
+        assert_eq!(keys(&first, false), Ok(1));
+        assert_eq!(keys(&(first + &page("a/2", "")), true), Ok(2));
+    }
 }
