@@ -12,8 +12,6 @@ use rustix::{
     io::{Errno, retry_on_intr},
 };
 
-use super::in_place::write_in_place_if_empty;
-
 /// The access mode for opening a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
@@ -189,22 +187,8 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     create_dirs(disk, dir, &|_| {})
 }
 
-/// Like [`create_dir_durably`], for `root` or a directory below it, where `root` is a data dir or the directory of a log.
-/// On btrfs, turns off copy-on-write for the new and the empty directories from `root` down.
-pub(crate) fn create_store_dir(disk: &dyn Disk, root: &Path, dir: &Path) -> io::Result<()> {
-    create_dirs(disk, dir, &|path| {
-        // This fails for a mount point that belongs to another user. The directories and segments in it still get the
-        // attribute, and the start warns of a data file without it.
-        if path.starts_with(root)
-            && let Err(error) = write_in_place_if_empty(path)
-        {
-            tracing::debug!(dir = %path.display(), %error, "failed to turn off copy-on-write");
-        }
-    })
-}
-
 /// Calls `prepare` for the innermost existing directory and for each new one, before anything is created in it.
-fn create_dirs(disk: &dyn Disk, dir: &Path, prepare: &dyn Fn(&Path)) -> io::Result<()> {
+pub(super) fn create_dirs(disk: &dyn Disk, dir: &Path, prepare: &dyn Fn(&Path)) -> io::Result<()> {
     let mut missing = Vec::new();
     for ancestor in dir.ancestors().filter(|path| !path.as_os_str().is_empty()) {
         if disk.exists(ancestor)? {

@@ -4,10 +4,27 @@
 //! that ends the member. Only an empty file takes the attribute, and new files inherit it from their directory. Other
 //! file systems are left alone.
 
+use std::{io, path::Path};
+
 #[cfg(not(target_os = "linux"))]
 pub(crate) use self::elsewhere::*;
 #[cfg(target_os = "linux")]
 pub(crate) use self::linux::*;
+use super::file_system::{Disk, create_dirs};
+
+/// Like [`create_dir_durably`](super::create_dir_durably), for `root` or a directory below it. `root` is a data dir or
+/// the directory of a log. On btrfs, turns off copy-on-write for new and empty directories from `root` down.
+pub(crate) fn create_store_dir(disk: &dyn Disk, root: &Path, dir: &Path) -> io::Result<()> {
+    create_dirs(disk, dir, &|path| {
+        // This fails for a mount point that belongs to another user. The directories and segments in it still get the
+        // attribute, and the start warns of a data file without it.
+        if path.starts_with(root)
+            && let Err(error) = write_in_place_if_empty(path)
+        {
+            tracing::debug!(dir = %path.display(), %error, "failed to turn off copy-on-write");
+        }
+    })
+}
 
 #[cfg(target_os = "linux")]
 mod linux {

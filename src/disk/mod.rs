@@ -27,8 +27,8 @@ pub use self::{
     real::RealDisk,
 };
 pub(crate) use self::{
-    file_system::{create_store_dir, free_bytes_of, is_failed_read},
-    in_place::{is_copied_on_btrfs, write_in_place},
+    file_system::{free_bytes_of, is_failed_read},
+    in_place::{create_store_dir, is_copied_on_btrfs, write_in_place},
     paced::Pacer,
     reservation::reservation_limit,
     unnamed::UnnamedFile,
