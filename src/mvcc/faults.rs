@@ -68,17 +68,20 @@ pub(crate) struct Faults {
     is_any: AtomicBool,
     is_missing: AtomicBool,
     gauge: IntGauge,
+    /// True if the start has compared all records with their checksums.
+    pub(crate) is_verified_at_start: bool,
     /// Wakes one task when damage is found.
     pub(crate) new_damage: Notify,
 }
 
 impl Faults {
-    pub(super) fn new(gauge: IntGauge) -> Faults {
+    pub(super) fn new(gauge: IntGauge, is_verified_at_start: bool) -> Faults {
         Faults {
             found: Mutex::default(),
             is_any: false.into(),
             is_missing: false.into(),
             gauge,
+            is_verified_at_start,
             new_damage: Notify::new(),
         }
     }

@@ -70,9 +70,12 @@ impl Store {
     ) -> Result<(Store, Restored), MvccError> {
         let (memory, space) = (MemoryAccount::of_process(), SpaceAccount::new(metrics));
         let mut obsolete = ObsoleteRecords::default();
+        // A file that etcd has written has no valid checksums. A new file has no records.
+        let mut is_verified =
+            db.read()?.is_sealed() || restore::newest_revision(&db.read()?).is_ok_and(|newest| newest == 1);
         let contents = restore::open_known(&db, IndexMemory::Start(memory.shares()), &mut |wanted| {
             let (keys, verified, saved) = saved_index::load(index?, &wanted)?;
-            obsolete = saved;
+            (obsolete, is_verified) = (saved, false);
             Some((keys, verified))
         })?;
         let position = contents.restored.position;
@@ -97,7 +100,7 @@ impl Store {
             ),
             stored_sums: Mutex::new(contents.stored_sums),
             digests: Mutex::new(contents.digests),
-            faults: Arc::new(Faults::new(metrics.damaged.clone())),
+            faults: Arc::new(Faults::new(metrics.damaged.clone(), is_verified)),
             activity: Mutex::default(),
             next_stamp: Mutex::default(),
             journal: Mutex::default(),

@@ -1,15 +1,16 @@
 //! Tests of `revgate doctor` with real members: its output and exit codes.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
     files::revgate,
-    support::{Server, base64, is_omitted, reserve_port},
+    support::{Server, base64, is_omitted, reserve_port, wait_until},
 };
 
+const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Findings that a healthy member reports on a loaded machine.
 const FINDINGS_OF_LOAD: [&str; 4] = ["processor_short", "log_slow", "apply_slow", "backend_commit_slow"];
 
@@ -101,4 +102,39 @@ fn reports_missing_credentials_and_invalid_addresses() {
     let (code, said, _) = revgate(&["doctor", "--endpoints", &both, "--user", "root:sesame"]);
     assert!(code == 2 && said.contains("expected a URL"), "{said}");
     assert!(said.lines().any(|line| line.starts_with(&url(&server))), "{said}");
+}
+
+#[test]
+fn the_files_count_as_verified_only_after_a_start_or_a_scrub_that_has_read_them() {
+    if is_omitted() {
+        return;
+    }
+    let files = |server: &Server| {
+        let (_, said, _) = revgate(&["status", "--json", "--endpoint", &url(server)]);
+        let status: Value = serde_json::from_str(&said).unwrap();
+        let check = status["checks"].as_array().unwrap().iter().find(|check| check["name"] == "files").unwrap();
+        format!("{}: {}", check["outcome"].as_str().unwrap(), check["detail"].as_str().unwrap())
+    };
+    let (dir, no_scrubs) = (data_dir(), ["--scrub-interval=0"]);
+    let verified = "passed: verified at the start and at each read; scrubs are turned off";
+    let server = Server::start_with(dir.path(), &no_scrubs);
+    assert_eq!(files(&server), verified);
+    // Only a store of 64 MiB saves its key index.
+    let (mut client, value) = (server.client(), vec![b'v'; 1 << 20]);
+    for number in 0..65 {
+        assert_eq!(client.request("PUT", &format!("/kv/{number}"), &value).unwrap().status, 201);
+    }
+    server.stop();
+
+    let server = Server::start_with(dir.path(), &no_scrubs);
+    let said = files(&server);
+    assert!(said.starts_with("not_checked: only the values that were read"), "{said}");
+    server.kill();
+
+    let server = Server::start_with(dir.path(), &no_scrubs);
+    assert_eq!(files(&server), verified);
+    server.stop();
+
+    let server = Server::start_with(dir.path(), &["--scrub-interval=1s", "--scrub-rate=1GiB"]);
+    wait_until("a scrub", WAIT_MAX, || files(&server).starts_with("passed: verified by a scrub").then_some(()));
 }

@@ -98,6 +98,7 @@ pub(crate) struct MemberJson {
     pub(crate) round_trip_seconds: Option<f64>,
     /// `None` if the member has sent no report.
     pub(crate) version: Option<String>,
+    /// `None` if the member has sent no report, or has closed its files.
     pub(crate) size_bytes: Option<u64>,
     pub(crate) alarms: Vec<String>,
     pub(crate) scrub_age_seconds: Option<u64>,
@@ -134,8 +135,8 @@ struct CertificateJson {
 
 impl MemberJson {
     fn of(view: &MemberView) -> MemberJson {
-        let report = view.report();
-        let certificates = report.map(|report| {
+        let (report, figures) = (view.report(), view.figures());
+        let certificates = figures.map(|report| {
             Vec::from_iter(report.certificates.iter().map(|certificate| CertificateJson {
                 name: certificate.name.clone(),
                 days: certificate.remaining_secs.div_euclid(DAY_SECS as i64),
@@ -165,10 +166,10 @@ impl MemberJson {
             lag_entries: view.lag_entries(),
             round_trip_seconds: view.round_trip().map(|time| time.as_secs_f64()),
             version: report.map(|report| report.version.clone()),
-            size_bytes: report.map(|report| report.size_bytes),
+            size_bytes: figures.map(|report| report.size_bytes),
             alarms: view.alarms.iter().map(|alarm| alarm.as_str_name().into()).collect(),
             scrub_age_seconds: report.and_then(|report| report.scrub_age_secs),
-            scrub_progress: report.map(|report| report.scrub_progress),
+            scrub_progress: figures.map(|report| report.scrub_progress),
             agreement_age_seconds: report.and_then(|report| report.agreement_age_secs),
             repair_age_seconds: report.and_then(|report| report.repair_age_secs),
             damage,

@@ -79,10 +79,10 @@ fn json(
         committed_index: report.indexes.committed,
         applied_index: report.indexes.applied,
         written_index: report.indexes.written,
-        missing_entries: report.missing_entries,
+        missing_entries: report.known_missing_entries(),
         followers: Vec::from_iter(report.followers.iter().map(|follower| object! {
             id: follower.id.to_string(),
-            matched_index: follower.matched,
+            matched_index: Some(follower.matched).filter(|index| *index > 0),
             is_reachable: follower.is_reachable,
         })),
         uncommitted_entries: uncommitted,
@@ -169,11 +169,13 @@ fn phase(phase: CompactionPhase) -> &'static str {
 }
 
 fn replication_text(report: &PipelineReport) -> String {
+    let behind =
+        |lag: Option<u64>| lag.map_or_else(|| "has an unknown lag".to_owned(), |lag| format!("is {lag} behind"));
     let followers = report.followers.iter().map(|follower| {
         let state = if follower.is_reachable { "" } else { ", unreachable" };
-        format!("; {:x} is {} behind{state}", follower.id, report.indexes.committed.saturating_sub(follower.matched))
+        format!("; {:x} {}{state}", follower.id, behind(report.lag_of(follower)))
     });
-    format!("this member is {} behind{}", report.missing_entries, followers.collect::<String>())
+    format!("this member {}{}", behind(report.known_missing_entries()), followers.collect::<String>())
 }
 
 fn text(report: &PipelineReport, view: &ClusterView, findings: &[ClusterFinding], memory: &MemoryJson) -> String {
@@ -213,7 +215,8 @@ fn text(report: &PipelineReport, view: &ClusterView, findings: &[ClusterFinding]
         "last minute", "count", "p50", "p90", "p99", "max", "running"
     );
     for (name, Recent { count, p50, p90, p99, max, running }) in named_durations(report) {
-        let [p50, p90, p99, max] = [p50, p90, p99, max].map(format_duration);
+        let [p50, p90, p99, max] =
+            [p50, p90, p99, max].map(|time| if count == 0 { "-".to_owned() } else { format_duration(time) });
         let running = running.map_or_else(|| "-".to_owned(), format_duration);
         text += &format!("{name:<17} {count:>8} {p50:>9} {p90:>9} {p99:>9} {max:>9} {running:>9}\n");
     }

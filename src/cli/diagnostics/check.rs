@@ -45,8 +45,12 @@ pub(in crate::cli) fn run(flags: &CheckFlags) -> ExitCode {
 fn to_text(file: &Path, report: &CheckReport) -> String {
     let file = file.display();
     if report.findings_total == 0 {
-        let hash = if report.has_hash { ", and its SHA-256 is correct" } else { "" };
-        return format!("{file} is intact: checked {} keys and values{hash}\n", report.pairs);
+        let values = match (report.has_hash, report.has_checksums) {
+            (true, _) => " and values, and its SHA-256 is correct",
+            (false, true) => " and values",
+            (false, false) => "; it has no checksums and no hash, so its values were not verified",
+        };
+        return format!("{file} is intact: checked {} keys{values}\n", report.pairs);
     }
     let mut text = String::new();
     for finding in &report.findings {

@@ -30,6 +30,8 @@ pub(super) const OLDER_VERDICT: &str =
     "No problem was found, but not everything was checked (this member runs an older release).";
 /// Longest time to wait for a response that a report has already shown to be unlikely.
 const EXPLAINED_WAIT_MAX: Duration = Duration::from_millis(1_400);
+/// Start of the line that stands for readiness checks that have not ended.
+const LATE_CHECKS: &str = "[-]/readyz did not respond within";
 /// Interval at which a member is asked for its leader while a login is pending.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(400);
 
@@ -176,7 +178,7 @@ async fn read_failed_checks(client: &Client, is_critical: &SetOnce<()>) -> Resul
             let (status, checks) = response?;
             Ok((status != StatusCode::OK).then(|| String::from_utf8_lossy(&checks).into_owned()))
         }
-        _ = explained => Ok(Some(format!("[-]/readyz did not respond within {EXPLAINED_WAIT_MAX:?}"))),
+        _ = explained => Ok(Some(format!("{LATE_CHECKS} {EXPLAINED_WAIT_MAX:?}"))),
     }
 }
 
@@ -220,9 +222,14 @@ fn critical(code: &str, sentence: &str, evidence: Vec<String>, advice: &str) -> 
 }
 
 fn not_ready(checks: &str) -> Finding {
+    let sentence = if checks.starts_with(LATE_CHECKS) {
+        "The readiness check has not ended in time, so load balancers may send the member no requests."
+    } else {
+        "The member is not ready, so load balancers send it no requests."
+    };
     critical(
         "not_ready",
-        "The member is not ready, so load balancers send it no requests.",
+        sentence,
         checks.lines().filter(|line| line.starts_with("[-]")).map(str::to_owned).collect(),
         "Look at the failed check of /readyz, which contains the reason.",
     )
@@ -335,6 +342,11 @@ mod tests {
             }),
             "unreachable"
         );
+    }
+
+    #[test]
+    fn a_readiness_check_that_has_not_ended_has_not_failed() {
+        assert!(not_ready(&format!("{LATE_CHECKS} 1s")).sentence.starts_with("The readiness check has not ended"));
     }
 
     #[test]

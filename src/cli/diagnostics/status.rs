@@ -100,9 +100,9 @@ fn to_text(ClusterDiagnosis { verdict, findings, cluster }: &ClusterDiagnosis) -
 
 fn row(member: &MemberJson, is_alone: bool) -> [String; 11] {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
-    // Without a report, a missing value is unknown.
+    // Without the figures of the member, a missing value is unknown.
     let or_if_reported =
-        |text: Option<String>, absent: &str| or_dash(text.or(member.version.as_ref().map(|_| absent.into())));
+        |text: Option<String>, absent: &str| or_dash(text.or(member.size_bytes.map(|_| absent.into())));
     let ago = |secs: Option<u64>| secs.map(|secs| format!("{} ago", format_age(secs)));
     let days = member.certificate_days.map(|days| match days {
         _ if days < 0 => "expired".into(),

@@ -1,10 +1,12 @@
 //! The findings about the files of this member, and the advice for its operator.
 
 use bytes::Bytes;
+use prometheus::IntGauge;
 
 use super::{REPAIRS_MAX, Repair};
 use crate::{
     features::Health,
+    input::format_age,
     member::Mode,
     mvcc::DamageExtent,
     proto::{peerpb::member_report::Finding, profile::MemberCheck},
@@ -61,19 +63,28 @@ impl Repair {
 
     pub(in crate::features) fn check(&self, health: &mut Health) {
         let metrics = &self.core.metrics;
-        let verified = match metrics.scrub_completed.get() {
-            0 => "verified at the start and at each read; no scrub has ended yet",
-            _ => "verified by a scrub and at each read",
+        let now_secs = self.core.clock().unix_time().as_secs();
+        let age = |at: &IntGauge| (at.get() > 0).then(|| format_age(now_secs.saturating_sub(at.get().cast_unsigned())));
+        let no_scrub = match self.core.settings.integrity.scrub_interval {
+            Some(_) => "no scrub has ended yet",
+            None => "scrubs are turned off",
+        };
+        let verified = match age(&metrics.scrub_completed) {
+            Some(age) => Ok(format!("verified by a scrub {age} ago, and at each read")),
+            None if self.core.figures().faults().is_verified_at_start => {
+                Ok(format!("verified at the start and at each read; {no_scrub}"))
+            }
+            None => Err(format!("only the values that were read since the start are verified; {no_scrub}")),
         };
         let codes = ["damaged", "corrupt", "no_intact_majority", "other_past", "repair", "scrub_", "file_"];
         health.findings.extend(self.unverified().into_iter().chain(self.repeated()));
-        health.checks.push(MemberCheck::new("files", &codes, Ok(verified.into())));
+        health.checks.push(MemberCheck::new("files", &codes, verified));
         if self.core.has_other_voters() {
-            let compared = match metrics.state_agreed.get() {
+            let compared = match age(&metrics.state_agreed) {
                 _ if self.core.mode() == Mode::Quarantined => Err("the member is quarantined".into()),
                 _ if self.core.consensus.status().leader == 0 => Err("the member has no leader".into()),
-                0 => Err("no comparison of the data has ended yet".into()),
-                _ => Ok("a majority has the same data".into()),
+                None => Err("no comparison of the data has ended yet".into()),
+                Some(age) => Ok(format!("a majority had the same data {age} ago")),
             };
             health.checks.push(MemberCheck::new("comparison", &["not_compared"], compared));
         }

@@ -36,6 +36,8 @@ pub(crate) struct CheckReport {
     pub(crate) pairs: u64,
     /// True if the file ends with a SHA-256, which was checked too.
     pub(crate) has_hash: bool,
+    /// True if the records have checksums, which were checked too. A file that etcd has written has none.
+    pub(crate) has_checksums: bool,
 }
 
 impl fmt::Display for Finding {
@@ -75,7 +77,8 @@ pub(crate) fn check_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<CheckRepor
 /// Checks all pages and records of a file, but not its hash.
 pub(super) fn check_contents(input: &InputFile) -> Result<CheckReport, OfflineError> {
     let mut keys = KeyAudit::default();
-    let mut report = CheckReport { has_hash: input.has_hash, ..CheckReport::default() };
+    let mut report =
+        CheckReport { has_hash: input.has_hash, has_checksums: input.tx.is_sealed(), ..CheckReport::default() };
     let (mut records, mut pairs) = (CheckReport::default(), 0);
     let mut on_pair = |pair: CheckedPair<'_>| {
         pairs += 1;

@@ -343,9 +343,7 @@ fn follower_unreachable(report: &PipelineReport) -> Option<Finding> {
 
 fn replication_behind(report: &PipelineReport) -> Option<Finding> {
     let reachable = report.followers.iter().filter(|follower| follower.is_reachable);
-    let lags = reachable.map(|follower| {
-        (report.indexes.committed.saturating_sub(follower.matched), format!("member {:x}", follower.id))
-    });
+    let lags = reachable.filter_map(|follower| Some((report.lag_of(follower)?, format!("member {:x}", follower.id))));
     let (lag, member) = lags.chain([(report.missing_entries, "this member".to_owned())]).max()?;
     (lag >= APPLY_LAG_ENTRIES_MIN).then(|| {
         warning(

@@ -79,7 +79,8 @@ pub struct MemberSummary {
     pub puts: u64,
     /// Number of range reads since the start.
     pub ranges: u64,
-    /// Disk space that was left for new data at the last commit, in bytes; `None` if the disk is full.
+    /// Disk space that was left for new data at the last commit, in bytes; `None` if the disk is full, or reports no
+    /// size.
     pub disk_free_bytes: Option<u64>,
 }
 
@@ -127,10 +128,25 @@ pub struct PipelineReport {
 }
 
 impl PipelineReport {
+    /// Returns the number of committed entries that this member has not received, or `None` if only a leader could tell.
+    pub(crate) fn known_missing_entries(&self) -> Option<u64> {
+        (self.leader != 0 || self.missing_entries > 0).then_some(self.missing_entries)
+    }
+
+    /// Returns the number of committed entries that a follower has not stored, if that is known.
+    pub(crate) fn lag_of(&self, follower: &Follower) -> Option<u64> {
+        lag_of(follower, self.indexes.committed)
+    }
+
     /// Returns the durations of one stage.
     pub fn stage(&self, stage: Stage) -> Recent {
         self.stages.iter().find(|(known, _)| *known == stage).map(|(_, recent)| *recent).unwrap_or_default()
     }
+}
+
+/// Returns `None` until the follower has acknowledged an entry to this leader. Its log may have any length then.
+fn lag_of(follower: &Follower, committed: u64) -> Option<u64> {
+    (follower.matched > 0).then(|| committed.saturating_sub(follower.matched))
 }
 
 /// The service for reports on this member. Cheap to clone.
@@ -142,13 +158,14 @@ pub struct PipelineService {
 impl PipelineService {
     fn summary(&self) -> MemberSummary {
         let (members, consensus, metrics) = (&self.core.members, &self.core.consensus, &self.core.metrics);
-        let free_bytes = consensus.space().data(|data| data.writable_bytes());
+        let free_bytes =
+            consensus.space().data(|data| (!data.file.is_growth_unmeasured).then(|| data.writable_bytes()));
         MemberSummary {
             name: members.get(members.local_id()).map(|member| member.name).unwrap_or_default(),
             uptime: metrics.time.now(),
             puts: metrics.put_total.get(),
             ranges: metrics.range_total.get(),
-            disk_free_bytes: consensus.disk_full_reason().is_none().then_some(free_bytes),
+            disk_free_bytes: free_bytes.filter(|_| consensus.disk_full_reason().is_none()),
         }
     }
 
@@ -231,18 +248,19 @@ pub(in crate::service) async fn update_ages(core: Core) {
     }
 }
 
-/// Exports the lag of each follower. A follower that is paused, or whose disk hangs, cannot report it itself.
+/// Exports each known lag of a follower. A follower that is paused, or whose disk hangs, cannot report it itself.
 /// `exported_ids` keeps the ids of the last call.
 fn update_follower_lags(core: &Core, committed: u64, exported_ids: &mut Vec<u64>) {
     let (lags, followers) = (&core.metrics.follower_lag_entries, core.consensus.followers());
-    let ids = Vec::from_iter(followers.iter().map(|follower| follower.id));
+    let known =
+        Vec::from_iter(followers.iter().filter_map(|follower| Some((follower.id, lag_of(follower, committed)?))));
+    let ids = Vec::from_iter(known.iter().map(|(id, _)| *id));
     if ids != *exported_ids {
         lags.reset();
         *exported_ids = ids;
     }
-    for follower in followers {
-        let lag = committed.saturating_sub(follower.matched);
-        lags.with_label_values(&[format!("{:x}", follower.id)]).set(lag as i64);
+    for (id, lag) in known {
+        lags.with_label_values(&[format!("{id:x}")]).set(lag as i64);
     }
 }
 

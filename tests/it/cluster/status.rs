@@ -65,3 +65,30 @@ fn a_follower_names_a_dead_member_and_answers_without_a_quorum() {
     let (code, said) = run(&["status", "--endpoint", &endpoint, "--user", "root:secret"]);
     assert!(code == 2 && said.contains("a login needs a quorum"), "{code} {said}");
 }
+
+#[test]
+fn a_new_leader_reports_no_lag_for_a_member_that_it_has_never_reached() {
+    let mut cluster = Cluster::start(3, &[]);
+    let dead = cluster.leader();
+    cluster.kill(dead);
+    let leader = cluster.leader();
+    let read = |path| cluster.client(leader).get(path).unwrap().text();
+    let lags = wait_until("the lag of the other follower", WAIT_MAX, || {
+        let metrics = read("/metrics");
+        let lags = metrics.lines().filter(|line| line.starts_with("revgate_follower_lag_entries{"));
+        Some(Vec::from_iter(lags.map(str::to_owned))).filter(|lags| lags.iter().any(|line| line.ends_with(" 0")))
+    });
+    assert_eq!(lags.len(), 1, "{lags:?}");
+
+    let report: Value = serde_json::from_str(&read("/debug/pipeline")).unwrap();
+    for follower in report["followers"].as_array().unwrap() {
+        assert_eq!(follower["matched_index"].is_null(), !lags[0].contains(&hex(&follower["id"])), "{follower}");
+    }
+    assert_eq!(report["cluster"]["members"][dead]["lag_entries"], Value::Null);
+    let text = read("/debug/pipeline?format=text");
+    assert!(text.contains("has an unknown lag, unreachable"), "{text}");
+}
+
+fn hex(id: &Value) -> String {
+    format!("{:x}", id.as_str().unwrap().parse::<u64>().unwrap())
+}

@@ -26,15 +26,17 @@ const expiry = days => days === null ? "no TLS" : days < 0 ? "expired" : `${plur
 /** Returns the facts of a member. Unknown values are null. @param {ClusterMember} member */
 function facts(member) {
 	const { version, lag_entries: lag, round_trip_seconds: roundTrip, repair_age_seconds: repairAge } = member;
+	/** A member without a size has sent no figures at all. @param {string} text */
+	const ifMeasured = text => member.size_bytes === null ? null : text;
 	return {
 		"Lag": lag === null ? null : `${number(lag)} ${lag === 1 ? "entry" : "entries"}`,
 		"Round trip": roundTrip === null ? version && "serves this page" : duration(roundTrip),
 		"Version": version,
-		"Size": version && size(member.size_bytes ?? 0),
+		"Size": ifMeasured(size(member.size_bytes ?? 0)),
 		"Alarms": member.alarms.join(", ") || "none",
-		"Last scrub": version && ago(member.scrub_age_seconds),
-		...cluster?.members.length !== 1 && { "Agreed with majority": version && ago(member.agreement_age_seconds) },
-		"Certificates": version && expiry(member.certificate_days),
+		"Last scrub": ifMeasured(ago(member.scrub_age_seconds)),
+		...cluster?.members.length !== 1 && { "Agreed with majority": ifMeasured(ago(member.agreement_age_seconds)) },
+		"Certificates": ifMeasured(expiry(member.certificate_days)),
 		...repairAge !== null && { "Last repair": ago(repairAge) },
 	};
 }

@@ -19,6 +19,7 @@ const STAGES = [
 const GRAPH_SECONDS = 300;
 /** After a critical finding, the readiness checks get this time. Without a quorum, they would hang much longer. */
 const READY_WAIT_MS = 1400;
+const LATE_CHECKS = "[-]/readyz did not respond in time";
 
 export const isPolled = true;
 /** @type {Pipeline[]} */
@@ -32,13 +33,15 @@ function addReadiness(report, checks) {
 	const evidence = checks.split("\n").filter(line => line.startsWith("[-]"));
 	const isDiskFull = report.findings.some(finding => finding.code === "disk_full");
 	if (evidence.every(line => isDiskFull && line.startsWith("[-]disk_space"))) return;
-	const sentence = "The member is not ready, so load balancers send it no requests.";
+	const sentence = checks === LATE_CHECKS
+		? "The readiness check has not ended in time, so load balancers may send the member no requests."
+		: "The member is not ready, so load balancers send it no requests.";
 	if (!report.findings.length) report.verdict = sentence;
 	report.findings.push({ severity: "critical", code: "", sentence, evidence, advice: "Look at the failed check." });
 }
 
 export async function load() {
-	const late = new Promise(resolve => setTimeout(resolve, READY_WAIT_MS, "[-]/readyz did not respond in time"));
+	const late = new Promise(resolve => setTimeout(resolve, READY_WAIT_MS, LATE_CHECKS));
 	pendingChecks ??= read("/readyz?verbose").then(() => "", error => error.message).finally(() => pendingChecks = null);
 	const checks = pendingChecks;
 	const response = await read("/debug/pipeline").catch(tolerate(403));

@@ -20,6 +20,20 @@ fn reports_an_intact_file_without_changing_it() {
 }
 
 #[test]
+fn a_file_that_another_program_has_written_has_no_checksums() {
+    let dir = temp_dir();
+    let path = sample(dir.path(), true);
+    assert!(check_file(&disk(), &path).unwrap().has_checksums);
+    let db = Db::open(disk(), &path, &bolt::Options { map_bytes_max: 1 << 30 }).unwrap();
+    let mut tx = db.write().unwrap();
+    tx.put(buckets::META, b"other", b"program").unwrap();
+    tx.commit().unwrap();
+    db.close().unwrap();
+    let checked = check_file(&disk(), &path).unwrap();
+    assert_eq!((checked.findings_total, checked.has_checksums), (0, false));
+}
+
+#[test]
 fn accepts_a_data_dir_in_place_of_its_data_file() {
     let dir = temp_dir();
     let path = sample(dir.path(), true);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{
+    consensus::Follower,
     mvcc::{CompactionProgress, OpenRead, OpenReads, ReclaimStatus},
     service::health::pipeline::{Indexes, StorageUsage},
     watch::{HubReport, StreamClient, StreamReport},
@@ -51,6 +52,18 @@ const WARNING: Severity = Severity::Warning;
 fn a_healthy_member_has_no_findings() {
     assert_eq!(diagnose(&healthy()), []);
     assert!(verdict(&[]).starts_with("All is well"));
+}
+
+#[test]
+fn a_follower_is_behind_only_if_the_leader_knows_its_log() {
+    let matched = |matched| {
+        with(|report| {
+            report.indexes = Indexes { proposed: 5_000, committed: 5_000, applied: 5_000, written: 5_000 };
+            report.followers = vec![Follower { id: 2, matched, is_reachable: true, is_voter: true }];
+        })
+    };
+    assert_eq!(found(&matched(1)), [("replication_behind", WARNING)]);
+    assert_eq!(found(&matched(0)), []);
 }
 
 #[test]

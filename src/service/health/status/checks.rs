@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     findings::{ClusterFinding, names},
-    view::ClusterView,
+    view::{ClusterView, MemberView},
 };
 use crate::proto::profile::MemberCheck;
 
@@ -26,6 +26,9 @@ const MEMBER_CODES: [&str; 7] = [
 /// Codes of the findings about a lack of space.
 pub(super) const SPACE_CODES: [&str; 5] = ["quota_full", "quota_low", "memory_low", "disk_full", "disk_low"];
 
+/// Name of the check that a member adds if it cannot measure its free space. Otherwise, `pipeline` covers the space.
+pub(super) const SPACE_CHECK: &str = "space";
+
 /// A check of the whole cluster.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct ClusterCheck {
@@ -41,7 +44,12 @@ impl ClusterView {
         let done = |name, codes: &[&str], detail: &str| MemberCheck::new(name, codes, Ok(detail.into()));
         let mut codes = findings.iter().map(|finding| finding.code.trim_start_matches("peer_"));
         let lacks_space = codes.any(|code| SPACE_CODES.contains(&code) || code == "store_filling");
-        let space = if lacks_space { "" } else { ", and there is enough space" };
+        let mut own_checks = self.members.iter().filter_map(MemberView::profile).flat_map(|profile| &profile.checks);
+        let space = if lacks_space || own_checks.any(|check| check.name == SPACE_CHECK) {
+            ""
+        } else {
+            ", and there is enough space"
+        };
         // The first check takes the findings that no other one claims.
         let mut checks = vec![done("pipeline", &[], &format!("no step is stuck or slow{space}"))];
         if self.members.len() > 1 {
@@ -71,11 +79,13 @@ impl ClusterView {
             checks.iter().position(|check| check.codes.iter().any(|prefix| code.starts_with(prefix))).unwrap_or(0)
         };
         let silent = names(self.members.iter().filter(|view| view.profile().is_none()).collect());
+        let waiting = names(self.members.iter().filter(|view| view.is_reachable() && !view.runs_raft()).collect());
         let judged = checks.iter().enumerate().map(|(index, check)| {
             let (outcome, detail) = match findings.iter().find(|finding| owner(finding) == index) {
                 Some(finding) => (FAILED, finding.sentence.clone()),
                 None if !check.is_done => (NOT_CHECKED, check.detail.clone()),
                 None if !silent.is_empty() => (NOT_CHECKED, format!("{silent}: no response, or an older release")),
+                None if !waiting.is_empty() => (NOT_CHECKED, format!("{waiting}: the files are closed")),
                 None => (PASSED, check.detail.clone()),
             };
             ClusterCheck { name: check.name.clone(), outcome: outcome.into(), detail }

@@ -1,7 +1,7 @@
 //! The profile of this member: its checks, its mode, and the settings that the members compare.
 
 use super::{
-    checks::SPACE_CODES,
+    checks::{SPACE_CHECK, SPACE_CODES},
     disk::{self, DISK_FULL_CODE},
     report::{ITEMS_MAX, bounded as bounded_report},
     text::one_line,
@@ -42,11 +42,14 @@ pub(super) fn create(core: &Core, mut report: MemberReport, health: Health, hold
         _ if core.failing_writes().is_some() => Err("recent writes have failed".into()),
         Mode::Serving | Mode::Following if core.leader() == 0 => Err("the member has no leader".into()),
         Mode::Serving | Mode::Following if !core.alarms.list().is_empty() => Err("an alarm is raised".into()),
-        Mode::Serving | Mode::Following => Ok("the writes of clients do not fail".into()),
+        Mode::Serving | Mode::Following => Ok("no failing writes of clients were seen".into()),
         Mode::ReadOnly => Ok("--follow-read-only refuses them".into()),
         _ => Err(format!("the mode is {}: {}", mode.name(), core.cause(mode))),
     };
     checks.insert(0, MemberCheck::new("writes", &["writes_failing", "quota_full", "disk_full"], writes));
+    if core.consensus.space().data(|data| data.file.is_growth_unmeasured) {
+        checks.push(MemberCheck::new(SPACE_CHECK, &[], Err("the volume of the data dir reports no size".into())));
+    }
     if !report.certificates.is_empty() {
         checks.push(MemberCheck::new("certificates", &["certificate_"], Ok("none expires soon".into())));
     }

@@ -5,7 +5,11 @@ use bytes::Bytes;
 use super::{view::MemberState, *};
 use crate::{
     features::repair::DamageReport,
-    proto::{etcdserverpb::AlarmType, peerpb::member_report as part, profile::MemberCheck},
+    proto::{
+        etcdserverpb::AlarmType,
+        peerpb::member_report as part,
+        profile::{MemberCheck, WAITING_MODE},
+    },
     service::Severity,
 };
 
@@ -114,6 +118,28 @@ fn a_member_of_an_older_release_is_reachable_and_unchecked() {
     let view = Fixture::new().answering(1, older).view();
     assert_eq!((codes(&view), view.failures_tolerated()), (vec!["member_unchecked".to_owned()], 1));
     assert_eq!((view.members[0].role(), view.members[0].state()), ("leader", MemberState::Unchecked));
+}
+
+#[test]
+fn a_lag_that_nobody_has_measured_is_unknown() {
+    let lags = |fixture: Fixture| Vec::from_iter(fixture.view().members.iter().map(MemberView::lag_entries));
+    let matched = |index| Fixture::new().with(1, |leader| leader.followers[1].matched = index);
+    assert_eq!(lags(matched(4_000).answering(3, Answer::Missing)), [Some(0), Some(0), Some(1_000)]);
+    assert_eq!(lags(matched(0).answering(3, Answer::Missing)), [Some(0), Some(0), None]);
+    assert_eq!(lags(Fixture::new().answering(1, Answer::Missing)), [None, Some(0), Some(0)]);
+}
+
+#[test]
+fn a_member_with_closed_files_has_no_figures_and_passes_no_check() {
+    let mut report = pb::MemberReport::default();
+    quarantine(&mut report);
+    let profile = Some((Profile { mode: WAITING_MODE.into(), ..Profile::default() }, 0));
+    let waiting = Answer::Report { report: Box::new(report), round_trip: None, profile };
+    let view = Fixture::new().with(1, |leader| leader.followers[1].matched = 0).answering(3, waiting).view();
+    assert_eq!((view.members[2].lag_entries(), view.members[2].figures()), (None, None));
+    assert_eq!(codes(&view), ["damaged"]);
+    let checks = view.checks(&view.findings(false));
+    assert!(checks.iter().all(|check| check.outcome != "passed"), "{checks:?}");
 }
 
 #[test]

@@ -109,6 +109,11 @@ impl MemberView {
         if let Answer::Report { report, .. } = &self.answer { Some(report) } else { None }
     }
 
+    /// Returns the report if it has figures. A member that has closed its files reports only its name and its damage.
+    pub(crate) fn figures(&self) -> Option<&MemberReport> {
+        self.report().filter(|_| self.runs_raft())
+    }
+
     /// Removes the texts that can name a key.
     pub(super) fn hide_names(&mut self) {
         const HIDDEN: &str = "the role root can see the details";
@@ -262,8 +267,8 @@ impl ClusterView {
             let follower = leader.iter().flat_map(|leader| &leader.followers).find(|each| each.id == view.member.id);
             view.follows_leader = follower.map(|follower| follower.is_reachable);
             // The reports are from different moments, so the figures of the leader alone are more exact.
-            view.missing_entries = match (leader.as_ref().zip(follower), view.report()) {
-                _ if view.is_leader => Some(0),
+            view.missing_entries = match (leader.as_ref().zip(follower), view.figures()) {
+                _ if view.is_leader => view.is_reachable().then_some(0),
                 _ if leader_id.is_none() => None,
                 (Some((leader, follower)), _) if follower.matched > 0 => {
                     Some(leader.committed.saturating_sub(follower.matched))
