@@ -35,7 +35,7 @@ use super::{
     state_machine::{
         RaftHandle, StateMachine, disk_thread::DiskThread, snapshot::IncomingName, snapshot_receiver::SnapshotReceiver,
     },
-    types::{TypeConfig, is_sole_voter},
+    types::{TypeConfig, is_sole_voter, saved_bytes},
 };
 use crate::{
     apply::Applier,
@@ -271,7 +271,7 @@ pub(super) fn open_log(
     };
     let memory = Arc::clone(store.memory());
     let bytes_max = memory.shares().loaded_log();
-    let wanted = wal::Wanted { from_index, needed_index: applied.index, bytes_max };
+    let wanted = wal::Wanted { from_index, needed_index: applied.index, bytes_max, saved_bytes };
     let (wal, recovered) =
         Wal::open_with(disk, &options.wal_dir, &metadata, wanted, wal_options, Arc::clone(store.space()), metrics)?;
     if recovered.metadata != metadata {

@@ -12,13 +12,12 @@ use std::{
 
 use bytes::Bytes;
 use openraft::{RaftTypeConfig, impls, vote::RaftLeaderId};
-use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{compressed_commands, log::entry_times::EntryTimes, proposer::wakeups::Recipient};
-use crate::{
+use crate::{sync::Mutex, 
     apply::Applied,
     clock::{SourcedTime, TimeSource},
     compression,
@@ -336,6 +335,12 @@ pub(super) fn decode_entry(entry: wal::LogEntry) -> io::Result<Entry> {
         other => return Err(damaged(format!("unknown kind {other}"))),
     };
     Ok(Entry { log_id, payload })
+}
+
+/// Returns the bytes by which compression has shortened an entry of the log. [`decode_entry`] reports a malformed one.
+pub(super) fn saved_bytes(entry: &wal::LogEntry) -> usize {
+    let batch = (entry.kind == kind::BATCH).then(|| CommandBatch::decode(entry.data.clone()).ok()).flatten();
+    batch.and_then(|batch| compressed_commands::saved_bytes(&batch.commands).ok()).unwrap_or(0)
 }
 
 /// Returns the memory of an entry without compression, in bytes. The limits on entries count this size, so that they

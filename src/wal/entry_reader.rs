@@ -2,7 +2,6 @@
 
 use std::{ops::Range, path::PathBuf, sync::Arc};
 
-use parking_lot::Mutex;
 
 use super::{
     codec::{Decoded, decode_frame},
@@ -11,7 +10,7 @@ use super::{
     record::{LogEntry, LogRecord},
     segment::{self, FIRST_SEGMENT_BYTES},
 };
-use crate::disk::{Disk, OpenMode};
+use crate::{sync::Mutex, disk::{Disk, OpenMode}};
 
 /// Reads durable entries of an open log. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -57,6 +56,11 @@ impl EntryReader {
     /// `None` if all of them fit.
     pub fn first_within(&self, bytes_max: u64) -> Option<u64> {
         self.extents.lock().first_within(bytes_max)
+    }
+
+    /// Like [`EntryReader::first_within`], for the size that the entries have without compression.
+    pub(crate) fn first_within_plain(&self, bytes_max: u64) -> Option<u64> {
+        self.extents.lock().first_within_plain(bytes_max)
     }
 
     /// Returns the size of the segments that hold no entry after `last`, and of the part of the prepared segment that

@@ -1,11 +1,14 @@
 //! Positions of the entries in the segments, so that entries can be read again while the log is open.
 //!
 //! An extent is a run of consecutive entries in one segment. Only its first entry has a known position. A read decodes
-//! the extent from there.
+//! the extent from there. The plain sizes of the entries are recorded too, because they measure the work of a replay.
 
 use std::{collections::VecDeque, ops::Range};
 
-use super::{record::LogRecord, segment::SegmentName};
+use super::{
+    record::{LogEntry, LogRecord},
+    segment::SegmentName,
+};
 
 /// Once an extent has at least this size, in bytes, the next entry begins a new extent.
 const EXTENT_BYTES: u64 = 64 * 1024;
@@ -36,9 +39,22 @@ impl RecordPosition {
     }
 }
 
+/// A function that returns the bytes by which compression has shortened an entry.
+pub(crate) type SavedBytes = fn(&LogEntry) -> usize;
+
+/// Consecutive entries within one extent. An extent of compressed entries can have many runs.
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    first_index: u64,
+    plain_bytes: u64,
+}
+
 /// The extents of the log, in order.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Extents {
+    saved_bytes: SavedBytes,
+    /// The runs that have entries which are not purged.
+    runs: VecDeque<Run>,
     extents: VecDeque<Extent>,
     /// Size of all extents, in bytes.
     bytes: u64,
@@ -53,13 +69,34 @@ pub(super) struct Extents {
 }
 
 impl Extents {
+    pub(super) fn new(saved_bytes: SavedBytes) -> Extents {
+        let (runs, extents, bytes, next_index, is_interrupted, newest, durable) = Default::default();
+        Extents { saved_bytes, runs, extents, bytes, next_index, is_interrupted, newest, durable }
+    }
+
     /// Adds a record that was appended to the log.
     pub(super) fn add(&mut self, record: &LogRecord, position: RecordPosition) {
         self.newest = Some(position);
         match record {
-            LogRecord::Entry(entry) => self.add_entry(entry.index, position),
+            LogRecord::Entry(entry) => {
+                self.add_entry(entry.index, position);
+                self.add_to_run(entry.index, position.bytes() + (self.saved_bytes)(entry) as u64);
+            }
             LogRecord::Truncate { last_index } => self.truncate(last_index.saturating_add(1)),
-            LogRecord::HardState(_) | LogRecord::Purge { .. } => {}
+            LogRecord::Purge { index, .. } => {
+                while self.runs.get(1).is_some_and(|next| next.first_index <= index.saturating_add(1)) {
+                    self.runs.pop_front();
+                }
+            }
+            LogRecord::HardState(_) => {}
+        }
+    }
+
+    fn add_to_run(&mut self, index: u64, plain_bytes: u64) {
+        let begins_extent = self.extents.back().is_some_and(|extent| extent.first_index == index);
+        match self.runs.back_mut() {
+            Some(last) if !begins_extent && last.plain_bytes < EXTENT_BYTES => last.plain_bytes += plain_bytes,
+            _ => self.runs.push_back(Run { first_index: index, plain_bytes }),
         }
     }
 
@@ -101,6 +138,7 @@ impl Extents {
         {
             self.bytes -= extent.position.bytes();
         }
+        while self.runs.pop_back_if(|run| run.first_index >= index).is_some() {}
         self.next_index = index;
         self.is_interrupted = true;
     }
@@ -151,6 +189,16 @@ impl Extents {
         });
         Some(newest.last().map_or(self.next_index, |extent| extent.first_index))
     }
+
+    /// Like [`Extents::first_within`], for the plain size of the entries that are not purged.
+    pub(super) fn first_within_plain(&self, bytes_max: u64) -> Option<u64> {
+        let mut bytes = 0;
+        let excess = self.runs.iter().rposition(|run| {
+            bytes += run.plain_bytes;
+            bytes > bytes_max
+        })?;
+        Some(self.runs.get(excess + 1).map_or(self.next_index, |run| run.first_index))
+    }
 }
 
 #[cfg(test)]
@@ -158,7 +206,6 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::wal::LogEntry;
 
     fn position(sequence: u64, begin: u64, end: u64) -> RecordPosition {
         RecordPosition { segment: SegmentName { sequence, first_index: 0 }, begin, end, crc: 0 }
@@ -175,7 +222,7 @@ mod tests {
 
     #[test]
     fn an_extent_ends_with_its_size_or_its_segment() {
-        let mut extents = Extents::default();
+        let mut extents = Extents::new(|_| 0);
         for index in 1..=4 {
             add(&mut extents, index, position(0, index * 40_000, (index + 1) * 40_000));
         }
@@ -193,8 +240,23 @@ mod tests {
     }
 
     #[test]
+    fn plain_sizes_count_each_compressed_entry_until_it_is_replaced_or_purged() {
+        let mut extents = Extents::new(|_| 99_900);
+        for index in 1..=10 {
+            add(&mut extents, index, position(0, index * 100, index * 100 + 100));
+        }
+        let firsts =
+            |extents: &Extents| [99_999, 300_000, 700_000, 1_000_000].map(|max| extents.first_within_plain(max));
+        assert_eq!((extents.first_within(1_000), firsts(&extents)), (None, [Some(11), Some(8), Some(4), None]));
+        add(&mut extents, 9, position(0, 1_100, 1_200));
+        assert_eq!(firsts(&extents), [Some(10), Some(7), Some(3), None]);
+        extents.add(&LogRecord::Purge { index: 2, term: 1 }, position(0, 1_200, 1_210));
+        assert_eq!(firsts(&extents), [Some(10), Some(7), None, None]);
+    }
+
+    #[test]
     fn replaced_entries_are_not_found() {
-        let mut extents = Extents::default();
+        let mut extents = Extents::new(|_| 0);
         for index in 1..=5 {
             add(&mut extents, index, position(0, index * 10, index * 10 + 10));
         }

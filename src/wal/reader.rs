@@ -12,7 +12,7 @@ use super::{
     bounds::LogBounds,
     codec::{Decoded, Fault, Frame, UnverifiedFrame, decode_frame, read_unverified},
     error::{WalError, io_error},
-    extents::{Extents, RecordPosition},
+    extents::{Extents, RecordPosition, SavedBytes},
     record::{LogEntry, LogRecord},
     segment::{SegmentHeader, SegmentName},
     torn::{is_torn, used_bytes},
@@ -49,14 +49,19 @@ pub(super) struct LastSegment {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted {
     pub(crate) from_index: u64,
-    /// Entries before this index are left out, oldest first, while all entries have more than `bytes_max` bytes.
+    /// Entries before this index are left out, oldest first, while all entries have more than `bytes_max` plain bytes.
     pub(crate) needed_index: u64,
     pub(crate) bytes_max: usize,
+    pub(crate) saved_bytes: SavedBytes,
 }
 
 impl Wanted {
     pub(super) fn all_from(from_index: u64) -> Wanted {
-        Wanted { from_index, needed_index: from_index, bytes_max: usize::MAX }
+        Wanted { from_index, needed_index: from_index, bytes_max: usize::MAX, saved_bytes: |_| 0 }
+    }
+
+    fn plain_bytes(&self, entry: &LogEntry) -> usize {
+        entry.data.len() + (self.saved_bytes)(entry)
     }
 }
 
@@ -157,7 +162,7 @@ struct Reader {
     wanted: Wanted,
     header: SegmentHeader,
     entries: VecDeque<LogEntry>,
-    /// Size of the payloads of `entries`.
+    /// Plain size of the payloads of `entries`.
     bytes: usize,
     extents: Extents,
     /// Rolling checksum of all records read so far.
@@ -168,7 +173,15 @@ impl Reader {
     fn new(first: SegmentName, wanted: Wanted) -> Self {
         let bounds = LogBounds { last: first.last_before(), purged: None };
         let header = SegmentHeader { bounds, ..SegmentHeader::default() };
-        Reader { first, wanted, bytes: 0, header, entries: VecDeque::new(), extents: Extents::default(), crc: 0 }
+        Reader {
+            first,
+            wanted,
+            bytes: 0,
+            header,
+            entries: VecDeque::new(),
+            extents: Extents::new(wanted.saved_bytes),
+            crc: 0,
+        }
     }
 
     fn read_segment(
@@ -243,14 +256,14 @@ impl Reader {
             LogRecord::HardState(_) | LogRecord::Purge { .. } => u64::MAX,
         };
         while self.entries.back().is_some_and(|entry| entry.index >= removed_from) {
-            self.bytes -= self.entries.pop_back().map_or(0, |entry| entry.data.len());
+            self.bytes -= self.entries.pop_back().map_or(0, |entry| self.wanted.plain_bytes(&entry));
         }
         let purged_index = self.header.bounds.purged_index();
         if let LogRecord::Entry(entry) = record
             && entry.index >= self.wanted.from_index
             && entry.index > purged_index
         {
-            self.bytes += entry.data.len();
+            self.bytes += self.wanted.plain_bytes(&entry);
             self.entries.push_back(entry);
         }
         while let Some(oldest) = self.entries.front() {
@@ -259,7 +272,7 @@ impl Reader {
             if oldest.index > purged_index && !(is_spare && self.bytes > self.wanted.bytes_max) {
                 break;
             }
-            self.bytes -= oldest.data.len();
+            self.bytes -= self.wanted.plain_bytes(oldest);
             self.entries.pop_front();
         }
         Ok(())

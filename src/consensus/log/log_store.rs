@@ -20,7 +20,6 @@ use openraft::{
     LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
-use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::{
@@ -28,7 +27,7 @@ use super::{
     entry_cache::{EntryCache, first_entries, purged_position},
     options::ReplicationOptions,
 };
-use crate::{
+use crate::{sync::Mutex, 
     consensus::{
         error::ConsensusError,
         member_status::MemberStatus,
@@ -205,9 +204,17 @@ impl LogStore {
         store_bytes.max(2 * self.shared.replication.segment_bytes).min(DISK_BYTES_MAX / 2)
     }
 
+    /// Returns the index of the first entry within the newest `bytes_max` bytes, or `None` if all fit. The plain size
+    /// counts, because it measures the work of a follower. Only while the disk is short, the stored size does.
+    fn first_within(&self, bytes_max: u64) -> Option<u64> {
+        let Shared { entries, space, .. } = &*self.shared;
+        let is_short = space.is_short() || space.needs_space();
+        if is_short { entries.first_within(bytes_max) } else { entries.first_within_plain(bytes_max) }
+    }
+
     /// Returns the index of the last entry before the newest `segment_bytes` bytes of the log, or 0 if there is none.
     pub(in crate::consensus) fn last_before_newest_segment(&self) -> u64 {
-        self.shared.entries.first_within(self.shared.replication.segment_bytes).map_or(0, |first| first - 1)
+        self.first_within(self.shared.replication.segment_bytes).map_or(0, |first| first - 1)
     }
 
     pub(in crate::consensus) fn status(&self) -> Arc<MemberStatus> {
@@ -234,7 +241,7 @@ impl LogStore {
     }
 
     /// Locks the entries in memory.
-    pub(in crate::consensus) fn cache(&self) -> parking_lot::MutexGuard<'_, EntryCache> {
+    pub(in crate::consensus) fn cache(&self) -> crate::sync::MutexGuard<'_, EntryCache> {
         self.shared.cache.lock()
     }
 
@@ -309,15 +316,15 @@ impl LogStore {
     /// Returns the library's index of the last entry to purge, or `None` if the entries are small enough. `previous`
     /// is the result of the previous call, and `store_bytes` the size of the stored data.
     pub(in crate::consensus) fn purge_point(&self, is_disk_full: bool, previous: u64, store_bytes: u64) -> Option<u64> {
-        let Shared { cache, status, entries, .. } = &*self.shared;
+        let Shared { cache, status, .. } = &*self.shared;
         let cache = cache.lock();
         if !is_disk_full && !status.is_only_member() {
             // The log lacks the records of the initial members, so a new member must start from a snapshot.
             if cache.purged.is_none() && status.has_learners() {
                 return Some(0);
             }
-            entries.first_within(2 * self.kept_bytes(store_bytes)).filter(|first| *first > previous + 2)?;
-            let last = entries.first_within(self.kept_bytes(store_bytes))?.checked_sub(2)?;
+            self.first_within(2 * self.kept_bytes(store_bytes)).filter(|first| *first > previous + 2)?;
+            let last = self.first_within(self.kept_bytes(store_bytes))?.checked_sub(2)?;
             return cache.purged.is_none_or(|purged| purged.index < last).then_some(last);
         }
         let bytes_max = if is_disk_full { 0 } else { self.shares().log_cache() / 2 };

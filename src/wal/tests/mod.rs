@@ -118,9 +118,17 @@ fn a_limit_leaves_out_only_old_entries_that_are_not_needed() {
     fill(&wal, 1..=20);
     fill(&wal, 12..=16);
     wal.close().unwrap();
-    for (needed_index, bytes_max, first) in [(15, 3_000, 14), (5, 3_000, 5), (16, 0, 16), (99, 0, 16), (15, 20_000, 2)]
-    {
-        let wanted = Wanted { from_index: 2, needed_index, bytes_max };
+    use super::extents::SavedBytes;
+    let (plain, compressed): (SavedBytes, SavedBytes) = (|_| 0, |_| 4_000);
+    for (needed_index, bytes_max, saved_bytes, first) in [
+        (15, 3_000, plain, 14),
+        (5, 3_000, plain, 5),
+        (16, 0, plain, 16),
+        (99, 0, plain, 16),
+        (15, 20_000, plain, 2),
+        (15, 20_000, compressed, 13),
+    ] {
+        let wanted = Wanted { from_index: 2, needed_index, bytes_max, saved_bytes };
         let (_, recovered) = Wal::open_with(
             Arc::new(RealDisk),
             temp.path(),
