@@ -31,7 +31,7 @@ use super::{
 use crate::{
     auth::Identity,
     clock::{Clock, SourcedTime},
-    config::Config,
+    config::{Config, QUOTA_DEFAULT_BYTES},
     error::ApiError,
     members::{FEATURE_LEVEL, Feature, Lineage, Members, NewMember},
     memory::{RESPONSES_BYTES_MAX, SMALL_WRITE_RESPONSE_BYTES},
@@ -55,6 +55,7 @@ pub struct Applier {
     metrics: ApplyMetrics,
     time: Time,
     position: LogPosition,
+    quota_bytes: u64,
     /// True if clients wait for the outcomes of the entry in progress.
     is_awaited: bool,
     /// Size of the responses that clients have not received yet.
@@ -75,6 +76,10 @@ impl Applier {
             metrics: ApplyMetrics::new(config.warning_apply_duration, &state, metrics),
             time: metrics.time.clone(),
             position: state.store.durable_position(),
+            quota_bytes: match config.quota_backend_bytes {
+                0 => QUOTA_DEFAULT_BYTES as u64,
+                quota => u64::try_from(quota).unwrap_or(u64::MAX),
+            },
             is_awaited: true,
             response_bytes: ReservedBytes::default(),
             notify_time: Duration::ZERO,
@@ -87,6 +92,11 @@ impl Applier {
     /// Returns the position of the last applied entry.
     pub fn position(&self) -> LogPosition {
         self.position
+    }
+
+    /// Returns the storage quota of this member, in bytes. Apply itself never reads it.
+    pub(crate) fn quota_bytes(&self) -> u64 {
+        self.quota_bytes
     }
 
     /// Returns the member list.

@@ -4,6 +4,7 @@
 //! The backend file itself is the snapshot. Building a snapshot only waits until the file holds all applied entries.
 
 pub(super) mod disk_thread;
+mod replay_pace;
 pub(super) mod snapshot;
 pub(super) mod snapshot_receiver;
 pub(super) mod snapshot_sender;
@@ -15,10 +16,12 @@ use openraft::{
     OptionalSend, Raft, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine},
 };
-use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
-use self::snapshot::{ReceivedSnapshot, Snapshot, SnapshotData};
+use self::{
+    replay_pace::ReplayPace,
+    snapshot::{ReceivedSnapshot, Snapshot, SnapshotData},
+};
 use super::{
     apply_memory::reserve_for_apply,
     log::log_store::LogStore,
@@ -29,7 +32,7 @@ use super::{
         log_id_of, membership_write, position_of,
     },
 };
-use crate::{
+use crate::{sync::Mutex, 
     apply::{Applied, Applier},
     error::ApiError,
     members::Lineage,
@@ -55,6 +58,7 @@ pub(super) struct StateMachine {
     metrics: Metrics,
     membership: StoredMembership,
     forwarded: ForwardedBatches,
+    pace: ReplayPace,
 }
 
 impl StateMachine {
@@ -68,8 +72,9 @@ impl StateMachine {
         metrics: Metrics,
     ) -> io::Result<StateMachine> {
         let membership = snapshot::open(&store)?.meta.last_membership;
+        let pace = ReplayPace::new(&applier, Arc::clone(&status));
         let applier = Arc::new(Mutex::new(applier));
-        let state_machine = StateMachine { applier, store, log, status, metrics, membership, forwarded };
+        let state_machine = StateMachine { applier, store, log, status, metrics, membership, forwarded, pace };
         state_machine.publish_restored();
         Ok(state_machine)
     }
@@ -255,6 +260,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             if let Some(responder) = responder {
                 responder.send(());
+            }
+            let position = position_of(&entry.log_id);
+            if self.pace.is_due(position) {
+                Box::pin(self.pace.wait(position)).await;
             }
             self.wait_for_file().await;
             if slice_started.elapsed() > APPLY_SLICE_MAX {

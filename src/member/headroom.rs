@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Interval at which the first waiting write checks its limits.
-const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Interval at which a write is sent again to a leader whose disk is full.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest time that a write waits behind other writes, in request timeouts.

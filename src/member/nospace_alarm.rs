@@ -1,13 +1,13 @@
 //! Raises and disarms the NOSPACE alarm of this member.
 //!
 //! Each member checks its own size and proposes its alarm through the Raft log, so that all members refuse the same
-//! writes.
+//! writes. A member that catches up passes through sizes that the cluster has left behind, and raises no alarm for them.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::{Core, quota::AlarmChange};
+use super::{Core, headroom::RETRY_INTERVAL, quota::AlarmChange};
 use crate::{
     apply,
     apply::Reservation,
@@ -58,17 +58,43 @@ impl Core {
         {
             return Ok(Some(reservation));
         }
-        Box::pin(self.raise_alarm()).await;
+        if let Some(reservation) = Box::pin(self.reserve_after_replay(bytes)).await? {
+            return Ok(Some(reservation));
+        }
+        Box::pin(self.raise_alarm(bytes)).await;
         Err(ApiError::NoSpace)
     }
 
-    async fn raise_alarm(&self) {
+    /// Reserves quota once this member has caught up, and its replayed compactions have made space. Returns `None` if
+    /// they have not.
+    async fn reserve_after_replay(&self, bytes: u64) -> Result<Option<Reservation>, ApiError> {
+        let deadline = Instant::now() + self.request_timeout;
+        // A timeout would tell the client that its write may have been applied.
+        let refusal = |error| if error == ApiError::NoLeader { error } else { ApiError::TooManyRequests };
+        self.consensus.catch_up().await.map_err(refusal)?;
+        while !self.alarms.is_raised(AlarmType::Nospace) {
+            let may_shrink = self.state.store.owes_replayed_compaction();
+            let reservation = self.try_reserve(bytes);
+            if reservation.is_some() || !may_shrink {
+                return Ok(reservation);
+            }
+            if Instant::now() >= deadline {
+                return Err(ApiError::TooManyRequests);
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        Ok(None)
+    }
+
+    /// Proposes the alarm. `refused_bytes` is the size of the write that has caused it, or 0.
+    async fn raise_alarm(&self, refused_bytes: u64) {
         // Concurrent requests propose the alarm only once.
         let mut raised_at = self.raising_alarm.lock().await;
         if self.alarms.is_raised_by(self.members.local_id(), AlarmType::Nospace) {
             return;
         }
         let used_bytes = self.state.store.used_bytes();
+        self.quota.record_causes(used_bytes + refused_bytes, self.state.store.key_memory_bytes());
         match self.propose_own(self.alarm_request(AlarmAction::Activate)).await {
             Ok(_) => {
                 *raised_at = Some(self.state.store.revision());
@@ -122,15 +148,42 @@ impl Overrun {
     }
 }
 
+/// The point in the log from which on a full store is the present state of the cluster, and not one of a replay.
+#[derive(Debug, Default)]
+struct Present {
+    /// Commit index of the cluster after this member was first found full.
+    index: Option<u64>,
+}
+
+impl Present {
+    async fn find(&mut self, core: &Core) {
+        let has_caught_up = core.consensus.catch_up().await.is_ok();
+        let status = core.consensus.status();
+        // A member that always lags behind must be able to raise the alarm too.
+        self.index =
+            if has_caught_up { Some(status.applied) } else { (status.leader != 0).then_some(status.cluster_committed) };
+    }
+
+    /// Returns true if a size that is measured after this call counts.
+    fn is_reached(&self, core: &Core) -> bool {
+        let store = &core.state.store;
+        self.index.is_some_and(|index| {
+            core.consensus.status().applied >= index
+                && (!store.owes_replayed_compaction() || store.full_index() >= index)
+        })
+    }
+}
+
 /// Raises and disarms this member's alarm, depending on its size, until the task is stopped. Does not disarm an alarm
 /// that a client raised.
 pub(crate) async fn maintain(core: Core) {
     let mut ticks = interval(Duration::from_millis(CHECK_INTERVAL_MILLIS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (store, alarms, local_id) = (&core.state.store, &core.alarms, core.members.local_id());
-    let mut overrun = Overrun::default();
+    let (mut overrun, mut present) = (Overrun::default(), Present::default());
     loop {
         ticks.tick().await;
+        let is_present = present.is_reached(&core);
         let used_bytes = store.used_bytes();
         let is_raised = alarms.is_raised_by(local_id, AlarmType::Nospace);
         core.metrics.quota_used_bytes.set(i64::try_from(used_bytes).unwrap_or(i64::MAX));
@@ -139,6 +192,7 @@ pub(crate) async fn maintain(core: Core) {
         core.metrics.key_memory_limit.set(core.quota.key_memory_bytes_max().try_into().unwrap_or(i64::MAX));
         let is_own = alarms.is_own(local_id, AlarmType::Nospace);
         let change = core.quota.alarm_change(used_bytes, key_memory_bytes, is_raised, is_own);
+        present.index.take_if(|_| change != AlarmChange::Raise);
         let is_overrun = overrun.lasts(&core, change == AlarmChange::Raise);
         let can_compact = || key_memory_bytes < core.quota.tolerated_key_memory_bytes() && core.expects_space(0);
         let live_keys_are_low = || {
@@ -153,9 +207,15 @@ pub(crate) async fn maintain(core: Core) {
             }
             // As in etcd, an alarm that a client has disarmed returns only with a write.
             AlarmChange::Raise if *core.raising_alarm.lock().await == Some(store.revision()) => {}
-            AlarmChange::Raise => core.raise_alarm().await,
+            AlarmChange::Raise if is_present => core.raise_alarm(0).await,
+            AlarmChange::Raise if present.index.is_none() => {
+                present.find(&core).await;
+                if present.index.is_some() {
+                    ticks.reset_immediately();
+                }
+            }
             AlarmChange::Disarm => core.disarm_alarm(used_bytes).await,
-            AlarmChange::None => {}
+            AlarmChange::Raise | AlarmChange::None => {}
         }
     }
 }

@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use crate::{
+
+use crate::{sync::Mutex, 
     apply::{Reservation, ReservedBytes},
     config::{Config, QUOTA_DEFAULT_BYTES},
     memory::{KEY_MEMORY_PERCENT, MemoryAccount, Share, Shares, system},
@@ -31,6 +32,15 @@ pub(crate) struct Quota {
     memory: Arc<MemoryAccount>,
     /// Estimated size of admitted requests that are not applied yet.
     pub(super) in_flight: ReservedBytes,
+    causes: Arc<Mutex<Causes>>,
+}
+
+/// The limits whose low-water marks keep this member's alarm raised. Neither does if only the size of the process has
+/// lowered the share of the keys: nothing must be deleted then.
+#[derive(Clone, Copy, Debug)]
+struct Causes {
+    is_quota: bool,
+    is_keys: bool,
 }
 
 /// Required change of the NOSPACE alarm.
@@ -53,6 +63,8 @@ impl Quota {
             low_water_bytes: config.nospace_low_water_percent.map(low_water),
             memory: Arc::clone(memory),
             in_flight: ReservedBytes::default(),
+            // The causes of an alarm from an earlier run are unknown. Keys that exceed their share still keep it raised.
+            causes: Arc::new(Mutex::new(Causes { is_quota: true, is_keys: false })),
         }
     }
 
@@ -93,6 +105,14 @@ impl Quota {
         (self.key_memory_bytes_max() / KEY_MEMORY_PERCENT * 100).saturating_sub(key_memory_bytes)
     }
 
+    /// Records why this member raises the alarm. `wanted_bytes` is the used space with the refused write.
+    pub(super) fn record_causes(&self, wanted_bytes: u64, key_memory_bytes: u64) {
+        let share = self.memory.shares().bytes(Share::Keys);
+        let is_quota = self.bytes_max.is_some_and(|max| wanted_bytes.saturating_add(self.in_flight.total()) >= max);
+        let is_process = !is_quota && key_memory_bytes < share && self.key_memory_bytes_max() < share;
+        *self.causes.lock() = Causes { is_quota: !is_process, is_keys: !is_process };
+    }
+
     /// Decides if the NOSPACE alarm must be raised or disarmed. It is disarmed below a low-water mark, which is lower
     /// than the quota so that the alarm does not flap. `key_memory_bytes` is the memory that the keys need at the next
     /// start. `is_own` is true if this member raised the alarm, and not a client.
@@ -103,12 +123,20 @@ impl Quota {
         is_raised: bool,
         is_own: bool,
     ) -> AlarmChange {
-        let is_low = self.low_water_bytes.is_some_and(|low_water_bytes| used_bytes < low_water_bytes)
-            && key_memory_bytes < self.key_memory_bytes_max() / 100 * KEY_MEMORY_LOW_WATER_PERCENT;
+        let (causes, memory_max) = (*self.causes.lock(), self.key_memory_bytes_max());
+        let has_whole_share = memory_max >= self.memory.shares().bytes(Share::Keys);
+        let memory_mark = if has_whole_share && !causes.is_keys {
+            memory_max
+        } else {
+            memory_max / 100 * KEY_MEMORY_LOW_WATER_PERCENT
+        };
+        let quota_mark =
+            self.low_water_bytes.map(|mark| if causes.is_quota { mark } else { self.bytes_max.unwrap_or(u64::MAX) });
+        let is_low = quota_mark.is_some_and(|mark| used_bytes < mark) && key_memory_bytes < memory_mark;
         // Without a low-water mark, a full quota does not raise the alarm here. As in etcd, the next write that exceeds
         // the quota raises it.
         let is_full = self.low_water_bytes.is_some() && self.bytes_max.is_some_and(|bytes_max| used_bytes >= bytes_max);
-        if !is_raised && (is_full || key_memory_bytes >= self.key_memory_bytes_max()) {
+        if !is_raised && (is_full || key_memory_bytes >= memory_max) {
             AlarmChange::Raise
         } else if is_own && is_low {
             AlarmChange::Disarm
@@ -161,6 +189,7 @@ mod tests {
     fn raises_the_alarm_if_the_keys_need_too_much_memory() {
         let mut quota = quota(-1, Some(90));
         quota.set_key_memory_bytes_max(1000);
+        quota.record_causes(0, 1000);
         for (key_memory_bytes, is_raised, expected) in [
             (999, false, AlarmChange::None),
             (1000, false, AlarmChange::Raise),
@@ -168,6 +197,22 @@ mod tests {
             (899, true, AlarmChange::Disarm),
         ] {
             assert_eq!(quota.alarm_change(0, key_memory_bytes, is_raised, is_raised), expected, "{key_memory_bytes}");
+        }
+    }
+
+    #[test]
+    fn an_alarm_for_the_size_of_the_process_ends_with_it_above_both_low_water_marks() {
+        let mut quota = quota(1000, Some(90));
+        quota.memory = MemoryAccount::new(128 << 20);
+        let keys = quota.key_memory_bytes_max() / 100 * 95;
+        assert_eq!(quota.alarm_change(0, keys, true, true), AlarmChange::Disarm, "after a restart");
+        for (wanted_bytes, expected) in [(950, AlarmChange::Disarm), (1000, AlarmChange::None)] {
+            quota.memory.set_anonymous(110 << 20);
+            assert_eq!(quota.alarm_change(950, keys, false, false), AlarmChange::Raise);
+            quota.record_causes(wanted_bytes, keys);
+            assert_eq!(quota.alarm_change(950, keys, true, true), AlarmChange::None);
+            quota.memory.set_anonymous(100 << 20);
+            assert_eq!(quota.alarm_change(950, keys, true, true), expected, "{wanted_bytes}");
         }
     }
 

@@ -10,14 +10,14 @@ use std::{
     time::Instant,
 };
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
 use prometheus::IntGauge;
 
 use super::{
     BucketWrite, Callback, LogPosition, MvccError, Replacement, StoreOptions,
     commit_queue::{CommitQueue, CompactionRequest, PendingWrites},
+    compaction::debt::CompactionDebt,
 };
-use crate::{
+use crate::{sync::{Condvar, Mutex, MutexGuard}, 
     memory::MemoryAccount,
     space::{Effect, SpaceAccount},
 };
@@ -30,6 +30,7 @@ const DEFRAGMENTS_WAITING_MAX: usize = 64;
 /// State shared by the apply loop and the backend thread.
 pub(super) struct Backend {
     pub(super) pending: Mutex<Pending>,
+    pub(super) debt: CompactionDebt,
     /// Wakes the backend thread.
     wake: Condvar,
     has_failed: AtomicBool,
@@ -131,6 +132,7 @@ impl Backend {
     ) -> Backend {
         Backend {
             pending: Mutex::new(Pending::new(durable)),
+            debt: CompactionDebt::default(),
             wake: Condvar::new(),
             has_failed: AtomicBool::new(false),
             unwritten_bytes: AtomicU64::new(0),
@@ -148,7 +150,7 @@ impl Backend {
     }
 
     /// Wakes the backend thread.
-    fn wake(&self, pending: MutexGuard<'_, Pending>) {
+    pub(super) fn wake(&self, pending: MutexGuard<'_, Pending>) {
         #[cfg(test)]
         if pending.is_working.is_some() {
             let mut pending = pending;

@@ -45,7 +45,11 @@ pub(super) struct BackendThread {
     compaction: Option<Compaction>,
     /// Requests that wait for the end of the compaction.
     next_compaction: Option<CompactionRequest>,
+    /// Earliest time of the next step of the compaction, if the apply loop waits for it.
+    awaited_compact_at: Instant,
     compact_at: Instant,
+    /// True if the last step of the compaction has failed on a full disk.
+    is_compaction_paused: bool,
     obsolete: ObsoleteRecords,
     /// Low-priority thread for the deletions of compactions.
     helper: BackgroundThread,
@@ -76,6 +80,7 @@ impl BackendThread {
         helper: BackgroundThread,
         (unfinished, obsolete): (Option<i64>, ObsoleteRecords),
     ) -> BackendThread {
+        shared.backend.debt.reset(shared.revisions.read().compacted, unfinished.is_some());
         let unfinished = unfinished.map(|revision| CompactionRequest::new(revision, None));
         BackendThread {
             compaction: unfinished.map(|request| Compaction::new(request, &shared)),
@@ -84,7 +89,9 @@ impl BackendThread {
             db,
             postponed: None,
             next_compaction: None,
+            awaited_compact_at: Instant::now(),
             compact_at: Instant::now(),
+            is_compaction_paused: false,
             obsolete,
             helper,
             reserve_at: Some(Instant::now()),
@@ -99,6 +106,7 @@ impl BackendThread {
             tracing::error!(%error, "fatal: backend thread failed");
             self.shared.backend.fail(self.shared.faults.note(error.clone()));
         }
+        self.shared.backend.debt.publish(true);
         self.refuse_callbacks(outcome.as_ref().err().unwrap_or(&MvccError::Closed));
         if let (Err(error), Some(callback)) = (&outcome, &*self.shared.on_fatal.lock()) {
             callback(error.clone());
@@ -119,6 +127,7 @@ impl BackendThread {
                 Work::Stop(Stop::Immediately) => return Ok(()),
                 Work::Stop(Stop::AfterCommit) => return self.close(),
             }
+            self.shared.backend.debt.publish(self.postponed.is_some() || self.is_compaction_paused);
         }
     }
 
@@ -137,9 +146,11 @@ impl BackendThread {
             if !pending.defragments.is_empty() && !self.reclaimer.is_requested() {
                 return Work::StartDefragment;
             }
+            let compact_at =
+                if self.shared.backend.debt.is_awaited() { self.awaited_compact_at } else { self.compact_at };
             let due = [
                 (self.commit_at(&pending), Work::Commit),
-                (self.compaction.as_ref().map(|_| self.compact_at), Work::Compact),
+                (self.compaction.as_ref().map(|_| compact_at), Work::Compact),
                 (self.reserve_at, Work::AllocateReserve),
                 (pending.free_space_at, Work::FreeSpace),
                 (self.reclaimer.due_at(), Work::Reclaim),
@@ -374,6 +385,8 @@ impl BackendThread {
         if let Some(request) = &mut self.next_compaction {
             request.revision = contents.compact_revision;
         }
+        self.shared.backend.debt.reset(contents.compact_revision, self.next_compaction.is_some());
+        self.is_compaction_paused = false;
         self.shared.publish_file_metrics(&db);
         *self.shared.reclaim.lock() = None;
         (self.reclaimer, self.postponed, self.reserve_at) = (Reclaimer::new(), None, Some(Instant::now()));
@@ -387,13 +400,20 @@ impl BackendThread {
     fn compact(&mut self) -> Result<(), MvccError> {
         let Some(compaction) = &mut self.compaction else { return Ok(()) };
         let started = Instant::now();
-        let has_written = compaction.is_writing();
+        let (has_written, revision) = (compaction.is_writing(), compaction.request.revision);
         let outcome = compaction.step(&self.shared, &self.db, &self.helper, &mut self.obsolete);
         // Pause at least as long as the step took, to use no more than half of a processor and half of the disk's
         // syncs. The duration includes waiting for a processor on the low-priority thread, so it is capped.
         // An urgent compaction omits that pause, because writes are waiting for it.
         let is_urgent = self.shared.is_compaction_urgent.load(Ordering::Relaxed);
         let took = if is_urgent { Duration::ZERO } else { started.elapsed().min(STEP_PAUSE_MAX) };
+        self.is_compaction_paused = matches!(&outcome, Err(MvccError::Bolt(error)) if is_disk_full(error));
+        // Only a wait for reads or for disk space delays the apply loop.
+        let needed_pause = match outcome {
+            Ok(Some(pause)) if !has_written => pause,
+            _ if self.is_compaction_paused => self.retry_pause(),
+            _ => Duration::ZERO,
+        };
         let pause = match outcome {
             Ok(Some(pause)) => pause.max(took),
             Ok(None) => {
@@ -417,7 +437,11 @@ impl BackendThread {
             }
             Err(error) => return Err(error),
         };
-        self.compact_at = Instant::now() + pause;
+        let now = Instant::now();
+        (self.awaited_compact_at, self.compact_at) = (now + needed_pause, now + pause);
+        if self.compaction.is_none() {
+            self.shared.backend.debt.end(revision);
+        }
         if has_written {
             self.allocate_reserve()?;
         }

@@ -8,7 +8,9 @@
 //!
 //! While a step runs, another thread may have to wait for the processor. Steps therefore take only about 0.1 ms. Steps
 //! that need the lock of the index run on the backend thread. Deletions run on a low-priority thread, which holds no
-//! such lock.
+//! such lock, unless the apply loop waits for them.
+
+pub(super) mod debt;
 
 use std::{
     mem,
@@ -17,7 +19,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::RwLockWriteGuard;
 
 use super::{
     BucketWrite, Callback, MvccError, Revision, buckets,
@@ -29,7 +30,7 @@ use super::{
     stamps,
     stored_sums::SummedTx,
 };
-use crate::{background::BackgroundThread, bolt};
+use crate::{sync::RwLockWriteGuard, background::BackgroundThread, bolt};
 
 /// Number of keys compacted in the index in one step.
 const INDEX_STEP_KEYS: usize = 256;
@@ -96,7 +97,8 @@ impl Compaction {
         match &mut self.phase {
             Phase::Reads => {
                 let waited = shared.metrics.time.now().saturating_sub(self.started);
-                let is_overdue = waited >= URGENT_READS_WAIT && shared.is_compaction_urgent.load(Ordering::Relaxed);
+                let is_urgent = shared.is_compaction_urgent.load(Ordering::Relaxed) || shared.backend.debt.is_awaited();
+                let is_overdue = waited >= URGENT_READS_WAIT && is_urgent;
                 if !is_overdue
                     && waited < shared.options.compaction_reads_wait
                     && shared.reads.has_range_below(revision)
@@ -120,9 +122,10 @@ impl Compaction {
             Phase::File(_) => {
                 let per_pause = shared.options.compaction_batch_revisions.max(1).saturating_mul(BATCHES_PER_COMMIT);
                 let (store, file, mut records) = (Arc::clone(shared), db.clone(), mem::take(obsolete));
+                let delete =
+                    move || (records.delete_oldest(&store, &file, per_pause.min(DELETIONS_PER_COMMIT)), records);
                 let deleted;
-                (deleted, *obsolete) = helper
-                    .run(move || (records.delete_oldest(&store, &file, per_pause.min(DELETIONS_PER_COMMIT)), records));
+                (deleted, *obsolete) = if shared.backend.debt.is_awaited() { delete() } else { helper.run(delete) };
                 let share = deleted? as f64 / per_pause as f64;
                 self.phase = Phase::deleting(obsolete);
                 return Ok(Some(shared.options.compaction_sleep.mul_f64(share)));
@@ -166,6 +169,7 @@ pub(super) fn request(shared: &Shared, revision: i64, done: Option<Callback>) ->
     revisions.compacted = revision;
     revisions.sums.compact(revision);
     drop(revisions);
+    shared.backend.debt.request(revision);
     shared.metrics.compact_revision.set(revision);
     let scheduled = BucketWrite {
         bucket: buckets::META,

@@ -71,6 +71,33 @@ fn only_the_deletions_run_on_the_low_priority_thread() {
     assert_eq!(paused.stored(), 1);
 }
 
+#[test]
+fn an_awaited_compaction_deletes_at_the_normal_priority_and_ends_the_debt() {
+    let mut paused = PausedCompaction::start(options());
+    let store = paused.store.clone();
+    assert!(store.owes_compaction() && !store.owes_replayed_compaction());
+    store.mark_compactions_replayed();
+    assert!(store.owes_replayed_compaction());
+    let awaited = store.await_compactions();
+    paused.list.take();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    while store.owes_replayed_compaction() {
+        runtime.block_on(awaited.progress().notified());
+    }
+    assert_eq!((paused.stored(), paused.disk.was_called_by(Call::Write, "compaction")), (1, false));
+}
+
+#[test]
+fn a_closed_store_owes_no_compaction_but_its_next_start_does() {
+    let paused = PausedCompaction::start(options());
+    paused.store.close().unwrap();
+    assert!(!paused.store.owes_compaction(), "the apply loop would wait forever");
+    let (path, disk) = (paused.dir.path().join("copy"), SimDisk::default());
+    std::fs::copy(paused.dir.path().join("db"), &path).unwrap();
+    let options = StoreOptions { compaction_sleep: Duration::from_secs(3_600), ..options() };
+    assert!(open_on(Arc::new(disk), &path, options).unwrap().0.owes_replayed_compaction());
+}
+
 /// Reads and writes continue while the disk hangs in the middle of a step, because the step holds no lock that they
 /// need.
 #[test]

@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod backup;
+mod catching_up;
 mod clients;
 pub(crate) mod clock;
 pub(crate) mod cluster;
