@@ -41,6 +41,8 @@ pub(crate) enum Use {
     Watches,
     /// Events that wait for their clients.
     Events,
+    /// Requests and responses that slow clients are sending or reading, outside the budgets that others wait for.
+    Transfers,
     /// Calls that wait for a lock or an election.
     Waiters,
     Tokens,
@@ -49,7 +51,7 @@ pub(crate) enum Use {
 }
 
 impl Use {
-    const ALL: [Use; 16] = {
+    const ALL: [Use; 17] = {
         use Use::*;
         [
             Keys,
@@ -65,6 +67,7 @@ impl Use {
             Streams,
             Watches,
             Events,
+            Transfers,
             Waiters,
             Tokens,
             Reserved,
@@ -87,6 +90,7 @@ impl Use {
             Use::Streams => ("streams", Share::Clients),
             Use::Watches => ("watches", Share::Clients),
             Use::Events => ("events", Share::Clients),
+            Use::Transfers => ("transfers", Share::Clients),
             Use::Waiters => ("waiters", Share::Clients),
             Use::Tokens => ("tokens", Share::Clients),
             Use::Reserved => ("reserved", Share::Reserve),
@@ -218,10 +222,16 @@ impl MemoryAccount {
 
     /// Records the anonymous memory of the process, as the kernel counts it.
     pub(crate) fn set_anonymous(&self, bytes: u64) {
-        let temporary = [Use::Writes, Use::Apply, Use::Requests, Use::Responses, Use::Events];
+        let temporary = [Use::Writes, Use::Apply, Use::Requests, Use::Responses, Use::Events, Use::Transfers];
         let temporary_bytes = temporary.into_iter().map(|kind| self.used(kind)).sum();
         self.anonymous.store(bytes, Relaxed);
         self.lasting.store(bytes.saturating_sub(temporary_bytes), Relaxed);
+    }
+
+    /// Returns the counted memory that is on the heap.
+    pub(crate) fn heap_bytes(&self) -> u64 {
+        let on_heap = Use::ALL.into_iter().filter(|kind| ![Use::Sockets, Use::Reserved].contains(kind));
+        on_heap.map(|kind| self.used(kind)).sum()
     }
 
     /// Returns the memory that the kernel counts for the process, without the page cache.
@@ -294,9 +304,21 @@ impl MemoryAccount {
     /// Logs a warning if the limit is too small for the stored data.
     pub(crate) fn warn_if_too_small(&self) {
         let shares = self.shares();
-        if shares.limit() < LIMIT_BYTES_MIN || self.stored_peak() > shares.tolerated_keys() {
+        if MemoryAccount::is_too_small(shares, self.stored_peak(), self.used_of(Share::Keys)) {
             MemoryAccount::warn_of_small_limit(shares, self.stored_peak());
         }
+    }
+
+    /// Returns true if a limit is too small for keys and leases with this peak, and this present size.
+    pub(crate) fn is_too_small(shares: Shares, peak_bytes: u64, used_bytes: u64) -> bool {
+        shares.limit() < LIMIT_BYTES_MIN
+            || peak_bytes > shares.tolerated_keys()
+            || used_bytes > MemoryAccount::loaded_bytes_max(shares)
+    }
+
+    /// Returns the memory that stored data can take at a start, which has neither clients nor writes.
+    pub(crate) fn loaded_bytes_max(shares: Shares) -> u64 {
+        shares.bytes(Share::Keys) + shares.bytes(Share::Clients) + shares.bytes(Share::Writes)
     }
 
     /// Logs that the limit is too small for keys and leases whose peak is `key_bytes`.

@@ -1,4 +1,4 @@
-//! Adapts glibc's allocator to the limits of the process. Call these functions before any thread starts.
+//! Adapts glibc's allocator to the limits of the process. Set the limits before any thread starts.
 
 use std::{env, ffi::c_int};
 
@@ -29,6 +29,13 @@ pub(crate) fn limit_kept_blocks() {
         set_default(libc::M_MMAP_THRESHOLD, THRESHOLD_BYTES, "MALLOC_MMAP_THRESHOLD_", "glibc.malloc.mmap_threshold");
         set_default(libc::M_ARENA_MAX, 1, "MALLOC_ARENA_MAX", "glibc.malloc.arena_max");
     }
+}
+
+/// Returns the free pages of all arenas to the system. Other threads cannot use an arena while it is searched.
+#[allow(unsafe_code, reason = "malloc_trim has no safe wrapper")]
+pub(crate) fn trim() {
+    // SAFETY: `malloc_trim` takes only an integer, locks each arena, and changes no allocated block.
+    unsafe { libc::malloc_trim(0) };
 }
 
 /// Sets a parameter, unless the user has set its variable or its tunable.

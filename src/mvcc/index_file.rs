@@ -104,16 +104,21 @@ pub(super) struct BlockReader {
 }
 
 impl BlockReader {
-    /// Returns the verified content of the next block, or `None` at the end of the file.
-    pub(super) fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
+    /// Returns the verified content of the next block, or `None` at the end of the file. Fails if the content has more
+    /// than `bytes_max` bytes.
+    pub(super) fn read(&mut self, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+        let bytes_max = bytes_max.min(BLOCK_BYTES_MAX as u64);
         if self.offset == self.end {
             return Ok(None);
         }
         let mut head = [0; 2 * NUMBER_BYTES];
         self.file.read_exact_at(&mut head, self.offset)?;
         let ([bytes, checksum], start) = (take_numbers(&mut &head[..])?, self.offset + head.len() as u64);
-        if bytes > self.end.saturating_sub(start).min(BLOCK_BYTES_MAX as u64) {
+        if bytes > self.end.saturating_sub(start) {
             return Err(invalid("a block is incomplete"));
+        }
+        if bytes > bytes_max {
+            return Err(invalid("a block is too large for the memory"));
         }
         let mut stored = vec![0; bytes as usize];
         self.file.read_exact_at(&mut stored, start)?;
@@ -122,7 +127,7 @@ impl BlockReader {
         }
         self.offset = start + bytes;
         if compression::is_frame(&stored) {
-            stored = self.decompressor.decompress(&stored, BLOCK_BYTES_MAX)?;
+            stored = self.decompressor.decompress(&stored, bytes_max as usize)?;
         }
         Ok(Some(stored))
     }

@@ -6,6 +6,8 @@
 //! That method reads each key several times: from the page cache if the file is small, and otherwise from a copy. If
 //! the memory cannot hold the keys, `restore_in_order` builds the index instead.
 
+pub(super) mod census;
+
 use std::{
     iter,
     num::NonZero,
@@ -16,7 +18,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::{
     LogPosition, MvccError, Revision,
@@ -37,10 +38,10 @@ use super::{
     values::KeyBucket,
     verify::{self, ScannedBlocks},
 };
-use crate::{
+use crate::{sync::Mutex, 
     bolt,
     memory::{
-        Share,
+        LIMIT_BYTES_MIN, Share, Shares,
         costs::{LEASE_PEAK_BYTES, found_attachment_bytes},
     },
 };
@@ -51,6 +52,8 @@ const CACHED_FILE_DIVISOR: u64 = 2;
 const SAMPLES_MAX: usize = 256;
 /// Maximum length of the start of a key that such a sample holds, in bytes.
 const SAMPLE_BYTES_MAX: usize = 1_024;
+/// A thread checks the memory of the sort whenever its revisions have grown by this size, in bytes.
+const CHECK_STEP_BYTES: u64 = 256 << 10;
 
 /// State found in the file when it was opened.
 #[derive(Debug)]
@@ -136,12 +139,16 @@ pub(super) fn open_within(db: &bolt::Db, memory: IndexMemory) -> Result<Contents
 }
 
 /// The facts about a file that a source of its keys needs.
+#[derive(Clone, Copy)]
 pub(super) struct KeysWanted<'tx> {
     pub(super) tx: &'tx bolt::ReadTx,
     /// First main revision whose changes belong into the sums.
     pub(super) summed_from: i64,
     /// Memory for a sort of all revisions, in bytes.
     pub(super) sort_bytes: u64,
+    pub(super) leases: u64,
+    /// The memory of a start that has not yet warned of a small limit.
+    pub(super) unwarned: Option<Shares>,
 }
 
 /// Like [`open_within`], but reads bucket `key` only if `known` cannot provide its keys.
@@ -177,13 +184,19 @@ pub(super) fn open_known(
         IndexMemory::Within(bytes) => bytes.checked_sub(leases * LEASE_PEAK_BYTES).map(|bytes| bytes / 3 * 2),
         IndexMemory::InOrder => None,
     };
-    let sorted = match known(KeysWanted { tx: &tx, summed_from, sort_bytes: sort_bytes.unwrap_or(0) }) {
+    let mut unwarned = if let IndexMemory::Start(shares) = memory { Some(shares) } else { None };
+    // Such a limit may not even hold the share of the keys.
+    if let Some(shares) = unwarned.take_if(|shares| shares.limit() < LIMIT_BYTES_MIN) {
+        census::warn_of_small_limit(&tx, leases, shares)?;
+    }
+    let wanted = KeysWanted { tx: &tx, summed_from, sort_bytes: sort_bytes.unwrap_or(0), leases, unwarned };
+    let sorted = match known(wanted) {
         None => sort_bytes.map(|bytes| read_sorted(&tx, summed_from, bytes)).transpose()?.flatten(),
         known => known,
     };
     let (keys, Verified { blocks, damaged }) = match sorted {
         Some(read) => read,
-        None => restore_in_order::read(&tx, summed_from, memory, leases)?,
+        None => restore_in_order::read(&wanted, memory)?,
     };
     let Keys { index, lease_attachments, sums: key_sums, last_put, omitted_bytes } = keys;
     if started.elapsed() >= PROGRESS_LOG_INTERVAL {
@@ -434,8 +447,16 @@ impl<'tx> Parts<'tx> {
                 return Ok((ranges, blocks));
             };
             let end = self.starts.get(part + 1).copied();
-            let mut sorted_bytes = 0;
+            let (mut sorted_bytes, mut is_full) = (0, false);
             let mut add = |stored: StoredRevision<'tx>| {
+                // A single part of a very large file can exceed the memory.
+                if sorted_bytes >= CHECK_STEP_BYTES {
+                    self.sorted_bytes.fetch_add(std::mem::take(&mut sorted_bytes), Ordering::Relaxed);
+                    is_full = self.exceeds_memory();
+                }
+                if is_full {
+                    return;
+                }
                 sorted_bytes += REVISION_START_BYTES + stored.key.len() as u64;
                 if stored.lease != 0 {
                     sorted_bytes += found_attachment_bytes(stored.key.len());

@@ -8,38 +8,32 @@ use super::{
     MvccError, checksum,
     key_scan::{IndexMemory, Keys, PROGRESS_LOG_INTERVAL, Verified, marked, part_starts, scan_part},
     key_sort::StoredRevision,
+    restore::{KeysWanted, census},
     values::KeyBucket,
     verify::ScannedBlocks,
 };
-use crate::{
-    bolt,
-    memory::{
-        MemoryAccount,
-        costs::{LEASE_PEAK_BYTES, attachment_bytes, found_attachment_bytes},
-    },
+use crate::memory::{
+    MemoryAccount, Shares,
+    costs::{LEASE_PEAK_BYTES, attachment_bytes, found_attachment_bytes},
 };
 
-/// Reads bucket `key`, and sums the changes from `summed_from` on. The file has `leases` leases.
-pub(super) fn read(
-    tx: &bolt::ReadTx,
-    summed_from: i64,
-    memory: IndexMemory,
-    leases: u64,
-) -> Result<(Keys, Verified), MvccError> {
+/// Reads bucket `key`. A start warns as soon as the index outgrows its memory.
+pub(super) fn read(wanted: &KeysWanted<'_>, memory: IndexMemory) -> Result<(Keys, Verified), MvccError> {
+    let KeysWanted { tx, summed_from, leases, .. } = *wanted;
     let builder = || Builder { summed_from, lease_bytes: leases * LEASE_PEAK_BYTES, ..Builder::default() };
-    let (keys, blocks) = read_once(tx, builder(), memory, &[])?;
+    let (keys, blocks) = read_once(wanted, builder(), memory, &[])?;
     let verified = Verified::new(tx, &blocks)?;
     if verified.damaged.is_empty() {
         return Ok((keys, verified));
     }
     // Damaged values are known only after the whole scan.
     drop(keys);
-    let (keys, _) = read_once(tx, builder(), memory, &verified.damaged)?;
+    let (keys, _) = read_once(&KeysWanted { unwarned: None, ..*wanted }, builder(), memory, &verified.damaged)?;
     Ok((keys, verified))
 }
 
 fn read_once(
-    tx: &bolt::ReadTx,
+    &KeysWanted { tx, leases, mut unwarned, .. }: &KeysWanted<'_>,
     mut builder: Builder,
     memory: IndexMemory,
     damaged: &[i64],
@@ -48,30 +42,24 @@ fn read_once(
     let starts = part_starts(&bucket)?;
     let mut blocks = ScannedBlocks::default();
     let mut reported = Instant::now();
-    let mut has_warned = false;
     for (part, start) in starts.iter().enumerate() {
         let mut add = |stored: StoredRevision<'_>| {
             if builder.keys.omitted_bytes.is_none() {
                 builder.add(&StoredRevision { state: marked(stored.state, damaged), ..stored });
             }
+            if let Some(shares) = unwarned.take_if(|shares| builder.exceeds(*shares)) {
+                // This scan reports the same damage.
+                drop(census::warn_of_small_limit(tx, leases, shares));
+            }
         };
         scan_part(&bucket, start, starts.get(part + 1).copied(), &mut blocks, &mut add)?;
         let for_all_parts = |bytes: u64| bytes / (part as u64 + 1) * starts.len() as u64 + builder.lease_bytes;
-        match memory {
-            // The process may be killed before the last part, so the warning estimates the rest.
-            IndexMemory::Start(shares)
-                if !has_warned && builder.peak_bytes() + builder.lease_bytes > shares.tolerated_keys() =>
-            {
-                MemoryAccount::warn_of_small_limit(shares, for_all_parts(builder.peak_bytes()));
-                has_warned = true;
-            }
-            IndexMemory::Within(bytes_max)
-                if builder.keys.omitted_bytes.is_none() && builder.used_bytes() + builder.lease_bytes > bytes_max =>
-            {
-                let omitted_bytes = Some(for_all_parts(builder.used_bytes()));
-                builder = Builder { keys: Keys { omitted_bytes, ..Keys::default() }, ..Builder::default() };
-            }
-            _ => {}
+        if let IndexMemory::Within(bytes_max) = memory
+            && builder.keys.omitted_bytes.is_none()
+            && builder.used_bytes() + builder.lease_bytes > bytes_max
+        {
+            let omitted_bytes = Some(for_all_parts(builder.used_bytes()));
+            builder = Builder { keys: Keys { omitted_bytes, ..Keys::default() }, ..Builder::default() };
         }
         if reported.elapsed() >= PROGRESS_LOG_INTERVAL {
             reported = Instant::now();
@@ -107,6 +95,10 @@ impl Builder {
 
     fn used_bytes(&self) -> u64 {
         self.keys.index.memory_bytes() + self.attachments_bytes(found_attachment_bytes)
+    }
+
+    fn exceeds(&self, shares: Shares) -> bool {
+        MemoryAccount::is_too_small(shares, self.peak_bytes() + self.lease_bytes, self.used_bytes() + self.lease_bytes)
     }
 
     /// Adds the newest revision of a key.

@@ -24,16 +24,20 @@ use super::{
     index_file::{BlockWriter, IndexFile, invalid, put_numbers, take_bytes, take_numbers},
     key_scan::{Keys, Verified},
     obsolete::ObsoleteRecords,
-    restore::KeysWanted,
+    restore::{KeysWanted, census::Counts},
     shared::Shared,
     verify,
 };
-use crate::bolt;
+use crate::{bolt, memory::MemoryAccount};
 
 /// A start reads a smaller data file in about half a second, in bytes.
 const LARGE_STORE_BYTES_MIN: u64 = if cfg!(test) { 256 << 10 } else { 64 << 20 };
 /// A block ends after the key with which it reaches this size, in bytes.
 const BLOCK_BYTES: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
+/// Loading a block takes up to this many times its size.
+const BLOCK_COPIES: u64 = 4;
+/// Size of a block that the reserve of a start can always load, in bytes.
+const SMALL_BLOCK_BYTES_MAX: u64 = 2 << 20;
 /// The first byte of a block.
 const KEYS: u8 = 1;
 const OBSOLETE: u8 = 2;
@@ -117,7 +121,8 @@ impl Blocks {
     }
 }
 
-/// Reads and removes the saved index. Returns `None` if there is none, or if it may differ from the data file.
+/// Reads and removes the saved index. Returns `None` if there is none, if it may differ from the data file, or
+/// if the memory is too small for it. The start then names the minimum from the data file.
 pub(super) fn load(file: &IndexFile<'_>, wanted: &KeysWanted<'_>) -> Option<(Keys, Verified, ObsoleteRecords)> {
     let started = Instant::now();
     let loaded = read(file, wanted);
@@ -142,8 +147,19 @@ fn read(file: &IndexFile<'_>, wanted: &KeysWanted<'_>) -> io::Result<(Keys, Veri
     }
     let stored = verify::stored_blocks(wanted.tx, 0..i64::MAX).map_err(io::Error::other)?;
     let unmatched = stored.iter().map(|(number, sums)| (*number, Unmatched { sums: *sums, has_keys: true })).collect();
-    let mut loader = Loader { unmatched, summed_from: wanted.summed_from, ..Loader::default() };
-    while let Some(block) = reader.read()? {
+    let mut loader = Loader {
+        unmatched,
+        summed_from: wanted.summed_from,
+        counts: Counts::of_leases(wanted.leases),
+        ..Loader::default()
+    };
+    loop {
+        if wanted.unwarned.is_some_and(|shares| loader.counts.exceed(shares)) {
+            return Err(io::Error::other("the memory limit is too small for it"));
+        }
+        let bytes_max = wanted.unwarned.map_or(u64::MAX, MemoryAccount::loaded_bytes_max);
+        let free_bytes = bytes_max.saturating_sub(loader.counts.peak_and_used_bytes().1);
+        let Some(block) = reader.read((free_bytes / BLOCK_COPIES).max(SMALL_BLOCK_BYTES_MAX))? else { break };
         match block.split_first() {
             Some((&KEYS, keys)) => loader.add_keys(keys)?,
             Some((&OBSOLETE, states)) => loader.add_obsolete(states)?,
@@ -185,6 +201,7 @@ struct Loader {
     /// The results besides the index.
     keys: Keys,
     index: IndexBuilder,
+    counts: Counts,
     obsolete: ObsoleteRecords,
     /// The last key of the previous block.
     last_key: Option<Box<[u8]>>,
@@ -206,6 +223,7 @@ impl Loader {
             }
             self.add_key(key, &states, lease.cast_signed())?;
             self.index.push(key, &states);
+            self.counts.add(key, &states);
         }
         self.last_key = previous.map(Box::from);
         Ok(())

@@ -8,7 +8,7 @@ use super::{
     key_index::{KeyIndex, KeyState},
     packed::{PackedKeys, reserve},
 };
-use crate::usage::Usage;
+use crate::{mvcc::restore::census::Counts, usage::Usage};
 
 /// Debug builds recount the totals of a node after every so many changes.
 const CHECKED_TOTALS_INTERVAL: u64 = 16;
@@ -34,6 +34,16 @@ pub(super) struct Totals {
     /// Size of the names and values of the live keys, and of all other revisions.
     live_bytes: u64,
     history_bytes: u64,
+}
+
+impl super::Index {
+    /// Returns the results of `start_bytes` and `memory_bytes` for an index with these counts.
+    pub(in crate::mvcc) fn bytes_for(counts: &Counts) -> (u64, u64) {
+        let Counts { keys, live, revisions, key_bytes, pair_bytes, .. } = *counts;
+        let totals = Totals { keys, live, revisions, key_bytes, live_bytes: pair_bytes, ..Totals::NOTHING };
+        let index = super::Index { root: Node::default(), totals };
+        (index.start_bytes(), index.memory_bytes())
+    }
 }
 
 impl Default for Totals {

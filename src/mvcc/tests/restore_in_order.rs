@@ -6,7 +6,7 @@ use super::{
 };
 use crate::mvcc::{
     key_scan::IndexMemory,
-    restore::{Contents, open_within},
+    restore::{Contents, census, open_within},
 };
 
 pub(super) fn open_file(path: &Path) -> bolt::Db {
@@ -58,5 +58,22 @@ fn both_methods_restore_the_same_keys_leases_sums_and_damage() {
         damage(&path, "the last value");
         let damaged = restored(&path, IndexMemory::Within(u64::MAX));
         assert!(!damaged.ends_with("None") && restored(&path, IndexMemory::InOrder) == damaged, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_census_finds_the_memory_of_the_index_exactly_or_from_a_sample() {
+    for (keys, error_permille) in [(2_000, 0), (20_000, 50)] {
+        let (_dir, path, store) = fresh();
+        // The names grow towards the end of the file, so its beginning says little about the rest.
+        for number in (0..keys).chain(0..keys / 2) {
+            put(&store, &format!("{number:0width$}", width = number / 100), "value");
+        }
+        (0..100).for_each(|number| _ = delete(&store, &number.to_string()));
+        commit(&store);
+        let exact = store.key_memory_bytes();
+        store.close().unwrap();
+        let (counted, _) = census::count(&open_file(&path).read().unwrap(), 0).unwrap().peak_and_used_bytes();
+        assert!(counted.abs_diff(exact) * 1_000 <= exact * error_permille, "{counted} instead of {exact}");
     }
 }

@@ -168,7 +168,7 @@ fn an_index_with_valid_checksums_and_other_records_is_ignored() {
     let files = Files { _dir, index: db.with_file_name("key-index"), db };
     let (saved, db) = (files.stop(&store), open_file(&files.db));
     let mut reader = files.index_file().open(&db.read().unwrap()).unwrap();
-    let blocks = Vec::from_iter(std::iter::from_fn(|| reader.read().unwrap()));
+    let blocks = Vec::from_iter(std::iter::from_fn(|| reader.read(u64::MAX).unwrap()));
     let records = |saved: &[u8]| {
         let state = files.state_with(&db, saved, files.index_file())?;
         // The sums do not cover the sizes, which only quotas and reports use.
