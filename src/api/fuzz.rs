@@ -1,12 +1,13 @@
 //! Properties of the parsers for the fuzz targets. Each function panics if its property does not hold.
 
+mod request;
 mod socket;
 
 use std::{sync::Arc, time::Duration};
 
 use hyper::{HeaderMap, header::HeaderValue};
 
-pub use self::socket::socket;
+pub use self::{request::request, socket::socket};
 use super::{
     codec::{mapping::REWRITERS, split::Splitter},
     request::{credentials, options},
@@ -78,8 +79,8 @@ pub fn headers(data: &[u8]) {
         let Some(token) = caller.token else { continue };
         assert_eq!(token, token.trim());
         // An unreadable header gives an empty token.
-        let sent =
-            token.is_empty() || headers.values().any(|value| value.to_str().is_ok_and(|value| value.contains(&token)));
+        let sent = token.is_empty()
+            || headers.values().any(|value| String::from_utf8_lossy(value.as_bytes()).contains(&token));
         assert!(sent, "{token:?} of {headers:?}");
         TOKENS.with(|tokens| assert!(tokens.identify_any(&token).is_err(), "{token:?}"));
     }

@@ -2,6 +2,7 @@
 //! responses.
 
 pub(crate) mod compression;
+pub(crate) mod headers;
 pub(crate) mod mapping;
 pub(crate) mod range_writer;
 pub(crate) mod reply;

@@ -16,6 +16,7 @@ use hyper::{
     header::{CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE},
 };
 
+use super::headers::set_text;
 use super::{
     shared_text::{SharedLines, SharedText},
     write,
@@ -96,18 +97,16 @@ pub(crate) fn stream_error(error: &ApiError, advice: Option<&str>) -> Response {
 /// missing credentials, for which etcd uses another status, get `Bearer`.
 fn with_challenge(mut reply: Response, error: &ApiError) -> Response {
     let challenge = if *error == ApiError::CredentialsMissing { "Bearer".to_owned() } else { error.to_string() };
-    if reply.status() == StatusCode::UNAUTHORIZED
-        && let Ok(challenge) = HeaderValue::from_str(&challenge)
-    {
-        reply.headers_mut().insert(WWW_AUTHENTICATE, challenge);
+    if reply.status() == StatusCode::UNAUTHORIZED {
+        set_text(reply.headers_mut(), WWW_AUTHENTICATE, &challenge);
     }
     reply
 }
 
 /// Adds [`ADVICE`], if there is any.
 pub(crate) fn add_advice(headers: &mut HeaderMap, advice: Option<String>) {
-    if let Some(advice) = advice.and_then(|advice| HeaderValue::try_from(advice).ok()) {
-        headers.insert(ADVICE, advice);
+    if let Some(advice) = advice {
+        set_text(headers, HeaderName::from_static(ADVICE), &advice);
     }
 }
 
@@ -235,6 +234,7 @@ pub(crate) mod tests {
             (ApiError::AuthFailed, 3, 400, "etcdserver: authentication failed, invalid user ID or password"),
             (ApiError::AuthOldRevision, 3, 400, "etcdserver: revision of auth store is old"),
             (ApiError::PermissionDenied, 7, 403, "etcdserver: permission denied"),
+            (ApiError::Forbidden("you may not read".into()), 7, 403, "etcdserver: permission denied: you may not read"),
             (ApiError::RootUserNotExist, 9, 400, "etcdserver: root user does not exist"),
             (ApiError::RootRoleNotExist, 9, 400, "etcdserver: root user does not have root role"),
             (ApiError::UserExists, 9, 400, "etcdserver: user name already exists"),

@@ -7,7 +7,7 @@
 use axum::{body::Body, extract::Request, http::request::Parts, response::Response};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body::Body as _;
-use hyper::header::{HeaderValue, WARNING};
+use hyper::header::WARNING;
 use tokio::time::timeout;
 
 use super::requests::BodyRequests;
@@ -15,6 +15,7 @@ use crate::{
     api::{
         codec::{
             compression::Encoding,
+            headers::set_text,
             reply,
             shared_text::SharedText,
             stream_messages::{self, JsonEncoder},
@@ -101,10 +102,8 @@ async fn unary(
 }
 
 fn with_warning(mut response: Response, text: Option<String>) -> Response {
-    if let Some(text) = text
-        && let Ok(warning) = HeaderValue::from_str(&format!("299 - \"{}\"", text.escape_default()))
-    {
-        response.headers_mut().insert(WARNING, warning);
+    if let Some(text) = text {
+        set_text(response.headers_mut(), WARNING, &format!("299 - \"{}\"", text.escape_default()));
     }
     response
 }

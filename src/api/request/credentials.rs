@@ -7,6 +7,7 @@
 use hyper::header::{AUTHORIZATION, COOKIE, HeaderMap, HeaderName, SEC_WEBSOCKET_PROTOCOL};
 
 use super::FrontEnd;
+use crate::api::codec::headers::items;
 use crate::service::Caller;
 
 /// Optional scheme before a token. etcd's own clients send only the token.
@@ -71,8 +72,7 @@ pub(crate) fn without_scheme<'t>(text: &'t str, prefix: &str) -> Option<&'t str>
 }
 
 pub(crate) fn token_cookie(headers: &HeaderMap) -> Option<&str> {
-    let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = cookies.flat_map(|cookies| cookies.split(';')).filter_map(|pair| pair.split_once('='));
+    let mut pairs = items(headers, COOKIE, b";").filter_map(|pair| pair.split_once('='));
     let (_, token) = pairs.find(|(name, _)| name.trim() == TOKEN_COOKIE)?;
     let token = token.trim();
     Some(token.strip_prefix('"').and_then(|quoted| quoted.strip_suffix('"')).unwrap_or(token))
@@ -80,8 +80,7 @@ pub(crate) fn token_cookie(headers: &HeaderMap) -> Option<&str> {
 
 /// Returns the subprotocol after `Bearer`, which is the token.
 fn token_protocol(headers: &HeaderMap) -> Option<&str> {
-    let lists = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
-    let mut protocols = lists.flat_map(|list| list.split(',')).map(str::trim);
+    let mut protocols = items(headers, SEC_WEBSOCKET_PROTOCOL, b",");
     protocols.find(|protocol| protocol.eq_ignore_ascii_case(TOKEN_PROTOCOL))?;
     protocols.next()
 }
@@ -125,6 +124,13 @@ mod tests {
         for (pairs, token) in table {
             assert_eq!(of_request(&headers(pairs), None).token.as_deref(), token, "{pairs:?}");
         }
+    }
+
+    #[test]
+    fn a_cookie_of_another_application_does_not_hide_the_token() {
+        let mut headers = HeaderMap::new();
+        headers.extend(HeaderValue::from_bytes(b"city=Z\xfcrich; token=abc.5").ok().map(|value| (COOKIE, value)));
+        assert_eq!(token_cookie(&headers), Some("abc.5"));
     }
 
     #[test]

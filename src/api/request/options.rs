@@ -8,6 +8,7 @@ use hyper::{
 };
 
 use super::FrontEnd;
+use crate::api::codec::headers::items;
 use crate::{error::ApiError, input::parse_bool};
 
 /// Metadata key that a client sets to `true` to get an error instead of waiting for a leader.
@@ -84,8 +85,7 @@ pub(crate) fn prefers_strict(headers: &HeaderMap) -> bool {
 
 /// Returns the preferences in the header `Prefer`.
 pub(crate) fn preferences(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let values = headers.get_all(&PREFER).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split([',', ';'])).map(str::trim)
+    items(headers, &PREFER, b",;")
 }
 
 /// Reads the header `Grpc-Timeout`: digits and a unit. As in etcd, an empty value and 0 set no deadline, and a negative

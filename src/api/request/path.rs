@@ -3,9 +3,10 @@
 //!
 //! A client whose base URL ends in a slash requests `//v3/…`. As in etcd, it is redirected to the clean path.
 
-use std::{borrow::Cow, fmt::Write as _};
+use std::borrow::Cow;
 
 use hyper::Uri;
+use percent_encoding::percent_encode_byte;
 
 /// Characters of a path that need no encoding, besides letters and digits.
 const PLAIN: &[u8] = b"-._~/!$&'()*+,;=:@";
@@ -103,7 +104,7 @@ fn location(path: &str, query: Option<&str>) -> String {
         if byte.is_ascii_alphanumeric() || PLAIN.contains(&byte) {
             location.push(char::from(byte));
         } else {
-            write!(location, "%{byte:02X}").expect("a string takes whatever is written");
+            location.push_str(percent_encode_byte(byte));
         }
     }
     if let Some(query) = query {

@@ -27,6 +27,7 @@ use crate::{
     api::{
         codec::{
             compression::{self, Encoding},
+            headers::set_text,
             reply,
         },
         connection::{
@@ -204,7 +205,7 @@ fn canonical(request: &mut Request) -> Option<Response> {
     match path::resolve(request.uri()) {
         Target::Route(None) => None,
         Target::Route(Some(path)) => {
-            let uri = Uri::try_from(path).ok()?;
+            let Ok(uri) = Uri::try_from(path) else { return Some(bad_request()) };
             // Refuse a rewritten path of the plain API: the origin rules were chosen for the original path.
             if kv::owns(uri.path()) {
                 return Some(reply::not_found());
@@ -214,10 +215,13 @@ fn canonical(request: &mut Request) -> Option<Response> {
         }
         Target::Redirect(location) => {
             let mut response = StatusCode::TEMPORARY_REDIRECT.into_response();
-            let location = HeaderValue::from_str(&location).expect("a location is percent-encoded");
-            response.headers_mut().insert(LOCATION, location);
+            set_text(response.headers_mut(), LOCATION, &location);
             Some(response)
         }
-        Target::Malformed => Some(reply::text(StatusCode::BAD_REQUEST, "400 Bad Request")),
+        Target::Malformed => Some(bad_request()),
     }
+}
+
+fn bad_request() -> Response {
+    reply::text(StatusCode::BAD_REQUEST, "400 Bad Request")
 }

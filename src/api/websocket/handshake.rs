@@ -14,7 +14,10 @@ use hyper::{
 };
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-use crate::error::ApiError;
+use crate::{
+    api::codec::headers::{items, set_text},
+    error::ApiError,
+};
 
 /// Supported version of the WebSocket protocol.
 const WEBSOCKET_VERSION: &str = "13";
@@ -24,7 +27,7 @@ const WEBSOCKET: &str = "websocket";
 #[derive(Debug)]
 pub(crate) struct Handshake {
     key: Option<HeaderValue>,
-    protocol: Option<HeaderValue>,
+    protocol: Option<String>,
     on_upgrade: OnUpgrade,
 }
 
@@ -58,8 +61,7 @@ impl Handshake {
             return refused("its `Sec-WebSocket-Version` is not 13");
         }
         // Clients require the spelling that they have offered.
-        let protocol =
-            find(headers, SEC_WEBSOCKET_PROTOCOL, protocol).and_then(|word| HeaderValue::from_bytes(word).ok());
+        let protocol = find(headers, SEC_WEBSOCKET_PROTOCOL, protocol).map(str::to_owned);
         match parts.extensions.remove::<OnUpgrade>() {
             Some(on_upgrade) => Ok(Handshake { key, protocol, on_upgrade }),
             None => refused("its connection cannot be upgraded"),
@@ -79,11 +81,10 @@ impl Handshake {
             *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
             reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
             reply.headers_mut().insert(UPGRADE, HeaderValue::from_static(WEBSOCKET));
-            let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes()));
-            reply.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, accept.expect("base64 is valid in a header"));
+            set_text(reply.headers_mut(), SEC_WEBSOCKET_ACCEPT, &derive_accept_key(key.as_bytes()));
         }
         if let Some(protocol) = self.protocol {
-            reply.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, protocol);
+            set_text(reply.headers_mut(), SEC_WEBSOCKET_PROTOCOL, &protocol);
         }
         (reply, self.on_upgrade)
     }
@@ -95,9 +96,8 @@ fn names(headers: &HeaderMap, header: impl AsHeaderName, word: &str) -> bool {
 }
 
 /// Returns a word of a comma-separated header as the client has spelled it.
-fn find<'h>(headers: &'h HeaderMap, header: impl AsHeaderName, word: &str) -> Option<&'h [u8]> {
-    let words = headers.get_all(header).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    words.map(<[u8]>::trim_ascii).find(|found| found.eq_ignore_ascii_case(word.as_bytes()))
+fn find<'h>(headers: &'h HeaderMap, header: impl AsHeaderName, word: &str) -> Option<&'h str> {
+    items(headers, header, b",").find(|found| found.eq_ignore_ascii_case(word))
 }
 
 #[cfg(test)]
