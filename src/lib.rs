@@ -18,7 +18,7 @@
 //! 10. `wal`, `bolt`
 //! 11. `disk`, `usage`, `limits`, `space`
 //! 12. `proto`, [`config`], `error`, `clock`, `background`, `metrics`, `memory`, `sha256`, `input`, `kubernetes`,
-//!     `compression`, `sort`, `version`
+//!     `compression`, `sort`, `sync`, `version`
 
 #[doc(hidden)]
 pub mod api;
@@ -64,6 +64,7 @@ pub mod service;
 mod sha256;
 mod sort;
 mod space;
+mod sync;
 mod task;
 mod usage;
 mod version;

@@ -10,13 +10,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::RwLock;
 use prost::Message;
 
 use crate::{
     error::ApiError,
     mvcc::{BucketWrite, buckets},
     proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, alarm_request::AlarmAction},
+    sync::RwLock,
 };
 
 /// Stored value of an alarm that a client raised.

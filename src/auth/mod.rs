@@ -32,7 +32,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::RwLock;
 
 pub(crate) use self::{import::stored_users, jwks::KeySet};
 pub use self::{
@@ -53,6 +52,7 @@ use crate::{
         authpb::{Permission, permission::Type},
         etcdserverpb::AuthStatusResponse,
     },
+    sync::RwLock,
 };
 
 // Names of an earlier release.

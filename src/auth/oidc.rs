@@ -15,11 +15,14 @@ use std::{
 };
 
 use base64_simd::URL_SAFE_NO_PAD;
-use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 
 use super::jwks::KeySet;
-use crate::{clock::Clock, error::ApiError};
+use crate::{
+    clock::Clock,
+    error::ApiError,
+    sync::{Mutex, RwLock},
+};
 
 /// Start of the name of a binding. `default` labels the issuer, so that bindings survive a change of its URL.
 pub(crate) const BINDING_PREFIX: &str = "oidc:default:sub:";

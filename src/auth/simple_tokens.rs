@@ -4,9 +4,8 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
-use parking_lot::Mutex;
 
-use crate::{clock::Clock, error::ApiError, memory::costs::allocation_bytes};
+use crate::{clock::Clock, error::ApiError, memory::costs::allocation_bytes, sync::Mutex};
 
 const PREFIX_LETTERS: usize = 16;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";

@@ -44,9 +44,10 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
-
-use crate::disk::{Disk, File};
+use crate::{
+    disk::{Disk, File},
+    sync::{Mutex, MutexGuard},
+};
 
 use freelist::{Freelist, RunCounts};
 use map::Map;

@@ -9,9 +9,10 @@ use std::{
     sync::Arc,
 };
 
-use parking_lot::Mutex;
-
-use crate::disk::{Disk, File, OpenMode, durable_rename, grow, sync_parent};
+use crate::{
+    disk::{Disk, File, OpenMode, durable_rename, grow, sync_parent},
+    sync::Mutex,
+};
 
 use super::{
     Db, FileState, Inner, Options, Writer, address_space,

@@ -2,8 +2,6 @@
 
 use std::{collections::BTreeMap, mem, num::NonZero, time::Instant};
 
-use parking_lot::MutexGuard;
-
 use super::{
     CommitStats, Inner, KEY_BYTES_MAX, VALUE_BYTES_MAX, Writer,
     bucket_root::{BUCKET_HEADER_BYTES, BucketRoot},
@@ -15,6 +13,7 @@ use super::{
     page::{self, BUCKET_FLAG, Pages, Run},
     spill::Spill,
 };
+use crate::sync::MutexGuard;
 
 const FILL_DEFAULT: f64 = 0.5;
 const FILL_MIN: f64 = 0.1;

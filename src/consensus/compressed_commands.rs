@@ -7,13 +7,13 @@
 use std::{fmt, io};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use prost::Message as _;
 
 use crate::{
     compression::{self, COMPRESSOR_BYTES, Compressor, Decompressor},
     memory::BATCH_BYTES_MAX,
     proto::revgatepb::CommandBatch,
+    sync::Mutex,
 };
 
 /// Smaller commands stay as they are, in bytes.

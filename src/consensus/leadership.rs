@@ -64,8 +64,8 @@ pub(super) struct Leadership {
     /// Id of the leader; `None` if there is none.
     pub(super) leader: watch::Sender<Option<u64>>,
     /// Term whose leader is not reported until it confirms that it has a quorum.
-    pub(super) doubted_term: parking_lot::Mutex<Option<u64>>,
-    pub(super) log_survey: parking_lot::Mutex<LogSurvey>,
+    pub(super) doubted_term: crate::sync::Mutex<Option<u64>>,
+    pub(super) log_survey: crate::sync::Mutex<LogSurvey>,
     /// Held while a transfer starts, and while the membership changes. A transfer to a member that has just been
     /// removed would never end.
     pub(super) reconfiguring: Mutex<()>,

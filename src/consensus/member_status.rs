@@ -13,7 +13,6 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::SetOnce,
     time::{Instant, sleep},
@@ -23,7 +22,11 @@ use super::{
     leadership::election_timer::ElectionTimer,
     types::{Membership, Vote, is_sole_voter},
 };
-use crate::{mvcc::LogPosition, wal::WalError};
+use crate::{
+    mvcc::LogPosition,
+    sync::{Mutex, MutexGuard},
+    wal::WalError,
+};
 
 const FAILED_READ_PAUSE: Duration = Duration::from_millis(500);
 

@@ -9,8 +9,9 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use parking_lot::Mutex;
 use tokio::time::sleep;
+
+use crate::sync::Mutex;
 
 tokio::task_local!(static CURRENT: Pause);
 

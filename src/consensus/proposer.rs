@@ -23,7 +23,6 @@ use futures_util::{
     stream::{FuturesOrdered, FuturesUnordered},
 };
 use openraft::{errors::ClientWriteError, impls::OneshotResponder};
-use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::{
     sync::{OwnedSemaphorePermit, mpsc, oneshot},
@@ -50,6 +49,7 @@ use crate::{
     metrics::{Metrics, StageTimes},
     proto::peerpb::{ForwardRequest, control_request, control_response},
     space::{Demand, Role},
+    sync::Mutex,
 };
 
 /// Maximum number of requests in one entry.

@@ -32,13 +32,14 @@ use super::{
         log_id_of, membership_write, position_of,
     },
 };
-use crate::{sync::Mutex, 
+use crate::{
     apply::{Applied, Applier},
     error::ApiError,
     members::Lineage,
     metrics::{Metrics, Stage, StageTimes},
     mvcc::{Callback, LogPosition, Store},
     proto::command::Command,
+    sync::Mutex,
 };
 
 /// Once the apply loop has run for this time, it yields to other tasks.

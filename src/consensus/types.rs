@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{compressed_commands, log::entry_times::EntryTimes, proposer::wakeups::Recipient};
-use crate::{sync::Mutex, 
+use crate::{
     apply::Applied,
     clock::{SourcedTime, TimeSource},
     compression,
@@ -31,6 +31,7 @@ use crate::{sync::Mutex,
         revgatepb::{CommandBatch, InternalRaftRequest, internal_raft_request},
     },
     space::{Claim, Demand, Role},
+    sync::Mutex,
     wal,
 };
 

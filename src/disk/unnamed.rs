@@ -7,13 +7,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use parking_lot::Mutex;
 use rustix::{
     fs::{AtFlags, CWD},
     io::retry_on_intr,
 };
 
 use super::{Disk, File, OpenMode, RealDisk, real::RealFile, sync_parent};
+use crate::sync::Mutex;
 
 /// The real disk, except for one path. Its file gets that name only when a directory above it is renamed.
 #[derive(Debug)]

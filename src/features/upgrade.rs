@@ -10,7 +10,6 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,6 +19,7 @@ use crate::{
     member::{Caller, Core, WorkKind, audit::AuditedChange},
     members::FEATURE_LEVEL,
     proto::profile::Hold,
+    sync::Mutex,
 };
 
 /// Longest time between two questions of the leader during a hold.

@@ -15,7 +15,6 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use prost::Message as _;
 
 use self::table::LeaseTable;
@@ -31,6 +30,7 @@ use crate::{
         command::{LeaseRecord, OwnedLease},
         etcdserverpb::LeaseTimeToLiveResponse,
     },
+    sync::Mutex,
 };
 
 /// Minimum TTL of a lease, in seconds.

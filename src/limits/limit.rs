@@ -13,13 +13,13 @@ use std::{
     },
 };
 
-use parking_lot::Mutex;
 use prometheus::IntGauge;
 
 use crate::{
     memory::{Charge, MemoryAccount, Use, costs},
     metrics::Metrics,
     sort,
+    sync::Mutex,
 };
 
 /// The last `1 / RESERVE_SHARE` of a limit is for clients that hold less than is free.

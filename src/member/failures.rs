@@ -5,11 +5,10 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Core;
-use crate::error::ApiError;
+use crate::{error::ApiError, sync::Mutex};
 
 /// Number of consecutive failures that are reported. An election can fail a single write.
 const FAILURES_MIN: u64 = 2;

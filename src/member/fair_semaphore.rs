@@ -5,8 +5,9 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
+
+use crate::sync::Mutex;
 
 /// The permit counters of all clients are halved each time this many permits have been granted. Counters that reach 0
 /// are removed.

@@ -94,7 +94,7 @@ pub(crate) struct CoreFields {
     pub(crate) settings: Settings,
     pub(crate) request_timeout: Duration,
     /// End of the time in which the member fails its readiness probe, so that clients leave before its removal.
-    pub(crate) unready_until: parking_lot::Mutex<Option<Instant>>,
+    pub(crate) unready_until: crate::sync::Mutex<Option<Instant>>,
     /// Term in which leases count down on this member; `None` while it is not the leader.
     primary: watch::Sender<Option<u64>>,
     /// Revision at which this member last raised its NOSPACE alarm. Held while it raises the alarm.
@@ -132,7 +132,7 @@ impl Core {
             metrics: metrics.clone(),
             settings: settings.clone(),
             request_timeout: settings.request_timeout(),
-            unready_until: parking_lot::Mutex::default(),
+            unready_until: crate::sync::Mutex::default(),
             primary: watch::Sender::default(),
             raising_alarm: Mutex::default(),
             heavy_commands: Arc::new(Semaphore::new(1)),

@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-
-use crate::{sync::Mutex, 
+use crate::{
     apply::{Reservation, ReservedBytes},
     config::{Config, QUOTA_DEFAULT_BYTES},
     memory::{KEY_MEMORY_PERCENT, MemoryAccount, Share, Shares, system},
     metrics::Metrics,
+    sync::Mutex,
 };
 
 /// The alarm stays raised until the keys need less than this share of the maximum memory for keys, in percent.

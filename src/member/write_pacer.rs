@@ -9,14 +9,13 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::{Instant, sleep_until, timeout},
 };
 
-use crate::{memory::BATCH_BYTES_MAX, metrics::Metrics};
+use crate::{memory::BATCH_BYTES_MAX, metrics::Metrics, sync::Mutex};
 
 /// Time for which no write starts.
 const PAUSE: Duration = Duration::from_millis(100);

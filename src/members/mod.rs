@@ -19,13 +19,13 @@ use std::{
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use bytes::Bytes;
-use parking_lot::RwLock;
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::sync::SetOnce;
 
 use crate::{
     mvcc::{BucketWrite, buckets},
     sort,
+    sync::RwLock,
     usage::Quotas,
 };
 

@@ -17,9 +17,10 @@ use super::{
     commit_queue::{CommitQueue, CompactionRequest, PendingWrites},
     compaction::debt::CompactionDebt,
 };
-use crate::{sync::{Condvar, Mutex, MutexGuard}, 
+use crate::{
     memory::MemoryAccount,
     space::{Effect, SpaceAccount},
+    sync::{Condvar, Mutex, MutexGuard},
 };
 
 /// A commit starts when `1 / URGENT_SHARE` of its maximum size waits, so that a long interval takes no more memory.

@@ -30,7 +30,7 @@ use super::{
     stamps,
     stored_sums::SummedTx,
 };
-use crate::{sync::RwLockWriteGuard, background::BackgroundThread, bolt};
+use crate::{background::BackgroundThread, bolt, sync::RwLockWriteGuard};
 
 /// Number of keys compacted in the index in one step.
 const INDEX_STEP_KEYS: usize = 256;

@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::sync::Notify;
 
 use super::MvccError;
+use crate::sync::Mutex;
 
 /// Damage in the data file or in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

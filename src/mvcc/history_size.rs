@@ -1,8 +1,7 @@
 //! Estimates from the index how much space the history takes, and how far a compaction must go to free a part of it.
 
-use parking_lot::RwLockReadGuard;
-
 use super::{Store, index::RECORD_OVERHEAD_BYTES};
+use crate::sync::RwLockReadGuard;
 
 /// Number of parts into which one pass over the index divides a range of revisions.
 const PARTS: i64 = if cfg!(test) { 4 } else { 16_384 };

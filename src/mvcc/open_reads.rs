@@ -11,10 +11,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::{Faults, LogPosition, MvccError, Position, history_start, restore, values::KeyBucket, verify::Verifier};
-use crate::{bolt, metrics::Time};
+use crate::{bolt, metrics::Time, sync::Mutex};
 
 /// Kind of an open read, by the data that the read protects from deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -38,12 +38,13 @@ use super::{
     values::KeyBucket,
     verify::{self, ScannedBlocks},
 };
-use crate::{sync::Mutex, 
+use crate::{
     bolt,
     memory::{
         LIMIT_BYTES_MIN, Share, Shares,
         costs::{LEASE_PEAK_BYTES, found_attachment_bytes},
     },
+    sync::Mutex,
 };
 
 /// The sort reads keys through the page cache only if its memory is at least this many times the size of the file.

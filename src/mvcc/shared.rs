@@ -19,7 +19,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
 
 use super::{
     BucketWrite, KeyChange, KeyRange, KeyValueRef, LogPosition, MvccError, StoreOptions,
@@ -42,6 +41,7 @@ use crate::{
     metrics::Metrics,
     proto::{backup::StateDigest, mvccpb},
     space::{Effect, SpaceAccount},
+    sync::{Mutex, RwLock},
     usage::Activity,
 };
 

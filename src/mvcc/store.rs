@@ -12,7 +12,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
 
 use super::{
     BucketWrite, Callback, ChangeSet, CompactionProgress, FileSnapshot, KeyHistory, KeyRange, KeysHash, LogPosition,
@@ -34,8 +33,14 @@ use super::{
     stamps::{self, RecentStamps},
 };
 use crate::{
-    background::BackgroundThread, bolt, disk::Disk, memory::MemoryAccount, metrics::Metrics, proto::mvccpb,
+    background::BackgroundThread,
+    bolt,
+    disk::Disk,
+    memory::MemoryAccount,
+    metrics::Metrics,
+    proto::mvccpb,
     space::SpaceAccount,
+    sync::{Mutex, RwLock},
 };
 
 /// The multi-version key-value store. Clones are cheap and refer to the same store.

@@ -7,7 +7,6 @@
 use std::{ops::Add, ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
-use parking_lot::{MutexGuard, RwLockWriteGuard};
 
 use super::{
     ChangeSet, KeyChange, KeyMeta, KeyRange, KeyValueRef, MvccError, RangeQuery, Revision, checksum,
@@ -18,7 +17,12 @@ use super::{
     shared::Shared,
     usage_view::UsageView,
 };
-use crate::{memory::SORTED_BYTES_MAX, proto::mvccpb, usage::Effect};
+use crate::{
+    memory::SORTED_BYTES_MAX,
+    proto::mvccpb,
+    sync::{MutexGuard, RwLockWriteGuard},
+    usage::Effect,
+};
 
 /// Maximum number of pairs visited at once by [`WriteTxn::range`].
 const RANGE_CHUNK_KEYS: usize = 1_000;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use prometheus::IntGauge;
 
 use super::{
@@ -11,7 +10,7 @@ use super::{
     log_ledger::LogLedger,
     rule::{Decision, Level, decide},
 };
-use crate::{error::ApiError, metrics::Metrics};
+use crate::{error::ApiError, metrics::Metrics, sync::Mutex};
 
 /// Upper bound for the space that an entry needs in the log besides its payload, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 256;

@@ -12,7 +12,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
 
 use super::{
     Usage,
@@ -27,6 +26,7 @@ use super::{
 use crate::{
     error::{ApiError, QUOTA_ADVICE, Reason},
     sort,
+    sync::{Mutex, RwLock},
 };
 
 /// Maximum number of quotas.

@@ -5,12 +5,11 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
-
 use super::{
     activity::WriteCounts,
     quota::{Limit, Quota},
 };
+use crate::sync::Mutex;
 
 /// Unpaid time from which on writes are refused.
 const BURST: Duration = Duration::from_secs(1);

@@ -4,9 +4,7 @@
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
-use crate::clock::SourcedTime;
+use crate::{clock::SourcedTime, sync::Mutex};
 
 /// Step back at which the times of an earlier release count as those of another clock, in milliseconds.
 const STEP_BACK_MILLIS_MIN: u64 = 1_000;

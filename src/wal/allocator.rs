@@ -21,8 +21,6 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
-
 use super::{
     error::{WalError, io_error},
     queue::AppendQueue,
@@ -33,6 +31,7 @@ use super::{
 use crate::{
     disk::{Disk, File, OpenMode, ZEROS_BYTES_MAX, write_zeros},
     space::SpaceAccount,
+    sync::{Condvar, Mutex, MutexGuard},
 };
 
 /// Delay before the next attempt to create a segment on a full disk. Each attempt briefly uses all free space.

@@ -2,7 +2,6 @@
 
 use std::{ops::Range, path::PathBuf, sync::Arc};
 
-
 use super::{
     codec::{Decoded, decode_frame},
     error::{WalError, io_error},
@@ -10,7 +9,10 @@ use super::{
     record::{LogEntry, LogRecord},
     segment::{self, FIRST_SEGMENT_BYTES},
 };
-use crate::{sync::Mutex, disk::{Disk, OpenMode}};
+use crate::{
+    disk::{Disk, OpenMode},
+    sync::Mutex,
+};
 
 /// Reads durable entries of an open log. Cheap to clone.
 #[derive(Clone, Debug)]

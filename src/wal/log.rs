@@ -7,7 +7,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::{
     allocator::SegmentAllocator,
@@ -28,6 +27,7 @@ use crate::{
     disk::{Disk, File, OpenMode, create_dir_durably},
     metrics::Metrics,
     space::SpaceAccount,
+    sync::Mutex,
 };
 
 /// Contents of the log when it was opened.

@@ -5,9 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
-
 use super::{error::WalError, record::LogRecord};
+use crate::sync::{Condvar, Mutex};
 
 /// Times at which records were written, by the clock of `Metrics::time`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

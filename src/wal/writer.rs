@@ -11,8 +11,6 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
-
 use super::{
     allocator::{PreparedSegment, SegmentAllocator},
     codec::Encoder,
@@ -26,6 +24,7 @@ use crate::{
     disk::{self, Disk, File},
     metrics::{Metrics, Stage},
     space::SpaceAccount,
+    sync::Mutex,
 };
 
 /// Maximum capacity that the write buffer keeps after a large batch, in bytes.

@@ -5,13 +5,12 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use parking_lot::Mutex;
-
 use super::event::{CountedEvent, Event};
 use crate::{
     memory::{Charge, MemoryAccount},
     mvcc::{ChangeSet, KeyChange, MvccError, Revision, Store},
     proto::mvccpb,
+    sync::Mutex,
 };
 
 type Get = dyn Fn(&[u8], i64) -> Result<Option<mvccpb::KeyValue>, MvccError> + Send + Sync;

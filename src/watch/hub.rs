@@ -5,8 +5,6 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use parking_lot::Mutex;
-
 use super::{
     delivery::StreamClient,
     engine::Engine,
@@ -22,6 +20,7 @@ use crate::{
     memory::{BORROWED_EVENTS_BYTES_MAX, INBOX_BYTES_MAX},
     metrics::Metrics,
     mvcc::{ChangeSet, Store},
+    sync::Mutex,
 };
 
 /// Handle to the watch hub. Cheap to clone.

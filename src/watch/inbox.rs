@@ -7,14 +7,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Condvar, Mutex};
-
 use super::{
     event::changes_bytes, history_read::HistoryResult, report::HubReport, spec::WatchSpec, stream_queue::StreamQueue,
 };
 use crate::{
     memory::MemoryAccount,
     mvcc::{ChangeSet, Selection},
+    sync::{Condvar, Mutex},
 };
 
 /// A command for the hub's thread. Commands of one stream arrive in the order in which the stream changed its state.

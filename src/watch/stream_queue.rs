@@ -11,7 +11,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
 use prometheus::IntGauge;
 
 use super::{
@@ -19,7 +18,7 @@ use super::{
     event::{EventBatch, Supply},
     spec::WatchKey,
 };
-use crate::{limits::Hold, metrics::Metrics};
+use crate::{limits::Hold, metrics::Metrics, sync::Mutex};
 
 /// Size of a delivery without events, as counted toward the byte limit.
 const CONTROL_DELIVERY_BYTES: usize = 128;

@@ -5,8 +5,6 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use parking_lot::MutexGuard;
-
 use super::{
     delivery::{Delivery, StreamClient},
     inbox::Command,
@@ -18,6 +16,7 @@ use crate::{
     limits::{Client, Hold},
     memory::STREAM_WATCHES_BYTES_MAX,
     mvcc::Selection,
+    sync::MutexGuard,
 };
 
 /// Maximum capacity that an empty queue keeps after a burst.

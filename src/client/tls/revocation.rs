@@ -16,7 +16,6 @@ use std::{
     thread,
 };
 
-use parking_lot::{Mutex, RwLock};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::rustls::{CertificateError, pki_types::CertificateDer};
 use x509_parser::{
@@ -29,6 +28,7 @@ use super::{
     defect::{Defect, Reason},
     pem, setup, stamp,
 };
+use crate::sync::{Mutex, RwLock};
 
 /// The serial numbers in a file of revocation lists. Follows changes of the file.
 #[derive(Debug)]

@@ -36,7 +36,7 @@ pub(in crate::consensus) struct Admission {
     proposed_bytes: AtomicU64,
     grown: Notify,
     /// The reason why other voters have no space for new data.
-    peer_shortage: parking_lot::Mutex<Option<String>>,
+    peer_shortage: crate::sync::Mutex<Option<String>>,
 }
 
 /// A guard that counts a request for space until the disk has responded, even if its proposal has timed out.
@@ -58,7 +58,7 @@ impl Admission {
             requests: Arc::default(),
             proposed_bytes: AtomicU64::new(0),
             grown: Notify::new(),
-            peer_shortage: parking_lot::Mutex::default(),
+            peer_shortage: crate::sync::Mutex::default(),
         })
     }
 

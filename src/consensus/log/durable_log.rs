@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 
 /// The durable part of the log.
 pub(in crate::consensus) struct DurableLog {

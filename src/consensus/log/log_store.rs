@@ -27,7 +27,7 @@ use super::{
     entry_cache::{EntryCache, first_entries, purged_position},
     options::ReplicationOptions,
 };
-use crate::{sync::Mutex, 
+use crate::{
     consensus::{
         error::ConsensusError,
         member_status::MemberStatus,
@@ -41,6 +41,7 @@ use crate::{sync::Mutex,
     metrics::Metrics,
     mvcc::LogPosition,
     space::SpaceAccount,
+    sync::Mutex,
     wal::{self, EntryReader, LogRecord, OnDurable, Recovered, Wal, WalError, WriteTimes},
 };
 

@@ -11,7 +11,6 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounter, IntGauge};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,6 +20,7 @@ use super::transport::{CONTROL_BYTES_MAX, PeerCall, PeerError, Transport};
 use crate::{
     metrics::Metrics,
     proto::peerpb::{self as pb, append_response::Outcome, control_request::Request, control_response::Response},
+    sync::Mutex,
 };
 
 /// Time for which a member can be unreachable without a warning, in election timeouts.

@@ -6,10 +6,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::consensus::types::ProposalBatch;
+use crate::{consensus::types::ProposalBatch, sync::Mutex};
 
 /// Outcome of an attempt to propose a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

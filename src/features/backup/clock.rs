@@ -2,10 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::clock::Reading;
+use crate::{clock::Reading, sync::Mutex};
 
 /// Dates have whole seconds, and storage servers are often synchronized less closely than members.
 const TOLERANCE_MILLIS: u64 = 4_000;

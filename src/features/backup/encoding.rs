@@ -6,14 +6,13 @@ use std::{
 };
 
 use age::{DecryptError, Decryptor, stream::StreamWriter};
-use parking_lot::Mutex;
 
 use super::{
     error::BackupError,
     keys::{Identities, Recipients},
     names::Object,
 };
-use crate::proto::backup::StateDigest;
+use crate::{proto::backup::StateDigest, sync::Mutex};
 
 /// The fastest regular level, because members compress while they serve.
 const COMPRESSION_LEVEL: i32 = 1;

@@ -11,11 +11,13 @@ use object_store::{
     BackoffConfig, ClientOptions, RetryConfig,
     client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
 };
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{clock::BucketClock, http_options};
-use crate::client::{tls::Authorities, with_causes};
+use crate::{
+    client::{tls::Authorities, with_causes},
+    sync::Mutex,
+};
 
 /// Attempts after the first one, to bridge a short failure.
 const FEW_RETRIES: usize = 4;

@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, timeout},
 };
 
 use super::{BackupError, Catalog, Kind, Object, Timeline, bucket::Bucket};
+use crate::sync::Mutex;
 
 /// Longest time that a report waits for the bucket.
 const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);

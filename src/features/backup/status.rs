@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
@@ -20,6 +19,7 @@ use crate::{
     mvcc::Position,
     proto::{peerpb::member_report::Finding, profile::MemberCheck},
     sort,
+    sync::Mutex,
 };
 
 /// Lag from which on a backup without errors is reported.

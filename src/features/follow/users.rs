@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -21,6 +20,7 @@ use crate::{
         etcdserverpb::AuthStatusResponse,
         revgatepb::{ImportedUsers, follow_request::Step},
     },
+    sync::Mutex,
 };
 
 /// Interval at which the leader asks for the auth revision.

@@ -18,7 +18,6 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::comparison::{Verdict, compare};
@@ -32,6 +31,7 @@ pub(crate) use self::{
 use crate::{
     member::{Core, spawn_blocking},
     proto::{etcdserverpb::AlarmType, privatepb::PastResponse},
+    sync::Mutex,
 };
 
 /// Number of repairs in a row after which a member gives up on its disk.

@@ -7,7 +7,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -22,6 +21,7 @@ use crate::{
     mvcc::Store,
     proto::{etcdserverpb::AlarmType, peerpb::member_report::Finding, profile::MemberCheck},
     sort,
+    sync::Mutex,
     usage::{Activity, PREFIX_BYTES_MAX, Scope, Usage},
 };
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
@@ -11,6 +10,7 @@ use crate::{
     member::{Core, space_rule::Limit},
     mvcc::RevisionAt,
     proto::peerpb::member_report::Finding,
+    sync::Mutex,
 };
 
 pub(super) const RETENTION_CODE: &str = "retention_cut";

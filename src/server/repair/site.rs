@@ -2,7 +2,6 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use parking_lot::Mutex;
 use rustix::{
     fs::{Access, access},
     io::retry_on_intr,
@@ -21,6 +20,7 @@ use crate::{
         layout::{DB_FILE, DIVERGENCE_FILE, MEMBER_DIR, SNAP_DIR, WAL_DIR},
         roster::{read_json, write_json},
     },
+    sync::Mutex,
     wal::{EntryReader, Wal},
 };
 

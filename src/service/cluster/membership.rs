@@ -40,7 +40,7 @@ pub(in crate::service) struct Membership {
     pub(in crate::service) core: Core,
     changing: Arc<Mutex<()>>,
     /// Time at which this leader last replaced a damaged member.
-    repaired_at: Arc<parking_lot::Mutex<Option<Instant>>>,
+    repaired_at: Arc<crate::sync::Mutex<Option<Instant>>>,
 }
 
 impl Membership {

@@ -21,7 +21,6 @@ use futures_util::{
     FutureExt as _,
     future::{BoxFuture, Shared, join_all},
 };
-use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 pub(crate) use self::{
@@ -44,6 +43,7 @@ use crate::{
         peerpb::{control_request::Request, control_response::Response},
         profile::{Departure, Profile},
     },
+    sync::Mutex,
 };
 
 /// Longest time to wait for the other members. It leaves a client enough time to have its answer within 2 s.

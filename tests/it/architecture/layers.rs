@@ -13,7 +13,7 @@ const fn module(name: &'static str, layer: u32) -> Module {
 }
 
 /// All top-level modules, from the highest layer to the lowest.
-pub(super) const MODULES: [Module; 35] = [
+pub(super) const MODULES: [Module; 36] = [
     module("main", 11),
     module("cli", 11),
     module("server", 11),
@@ -48,6 +48,7 @@ pub(super) const MODULES: [Module; 35] = [
     module("input", 0),
     module("kubernetes", 0),
     module("sort", 0),
+    module("sync", 0),
     module("version", 0),
 ];
 
@@ -79,8 +80,10 @@ pub(super) const TOP_LAYER_IMPORTS: [(&str, &str); 3] = [("main", "cli"), ("main
 pub(super) const ASYNC_LAYER_MIN: u32 = 6;
 
 /// Libraries, and the paths relative to `src` where each may be used. A path that ends in `/` is a whole directory.
-pub(super) const LIBRARIES: [(&str, &[&str]); 22] = [
+pub(super) const LIBRARIES: [(&str, &[&str]); 23] = [
     ("openraft", &["consensus/"]),
+    // The panic hook knows only the locks of `sync`. The others cannot import it, or run in no member.
+    ("parking_lot", &["sync.rs", "cli/", "clock.rs", "clock/", "metrics/", "disk/sim/"]),
     ("axum", &["api/"]),
     ("tonic", &["client/mod.rs", "client/codec.rs", "api/grpc/", "api/peer/", "features/follow/source/"]),
     ("tonic_prost", &["api/grpc/", "api/peer/", "features/follow/source/"]),

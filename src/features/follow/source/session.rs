@@ -11,7 +11,6 @@ use futures_util::{
 };
 use hyper::{Response, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 use prost::Message;
 use tokio::{
     sync::oneshot,
@@ -35,6 +34,7 @@ use crate::{
     error::ApiError,
     memory::IMPORT_BYTES_MAX,
     proto::etcdserverpb as pb,
+    sync::Mutex,
 };
 
 /// Time limit for the connection, and for the first login.
