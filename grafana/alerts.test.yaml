@@ -1190,6 +1190,36 @@ tests:
       - eval_time: 20m
         alertname: RevgateWatchDeliverySlow
         exp_alerts: []
+  - name: 'RevgateFrontEndPanicked fires for one panic, and ends after 30 minutes'
+    interval: 1m
+    input_series:
+      - series: 'revgate_front_end_panics_total{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x10 1x60
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: RevgateFrontEndPanicked
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: A request has hit a bug in revgate.
+              description: "revgate-0 has ended a connection after a panic. Its other clients are not affected."
+              runbook_url: grafana/runbook.md#revgatefrontendpanicked
+      - eval_time: 45m
+        alertname: RevgateFrontEndPanicked
+        exp_alerts: []
+  - name: 'RevgateFrontEndPanicked ignores a member without panics'
+    interval: 1m
+    input_series:
+      - series: 'revgate_front_end_panics_total{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RevgateFrontEndPanicked
+        exp_alerts: []
   - name: 'RevgateWatchStreamsClosed fires for one stream per second'
     interval: 1m
     input_series:

@@ -1,8 +1,8 @@
 //! The memory of a member: one account, the table that divides the limit, and the fixed limits of single things.
 //!
 //! A response is counted in one place at a time. Apply counts the large response to a write until its call has memory
-//! for requests, which then counts it until the client has read it. `docs/limits.md` lists the limits that clients can
-//! reach.
+//! for requests, which then counts it until the client has read it, or until it moves to the connection of a slow client.
+//! `docs/limits.md` lists the limits that clients can reach.
 
 mod account;
 #[cfg(target_env = "gnu")]
@@ -20,6 +20,8 @@ pub(crate) use self::{
 
 /// Maximum memory for requests until their response begins, in bytes.
 const REQUESTS_BYTES_MAX: usize = 160 << 20;
+/// Maximum memory for the requests and responses that have moved to the connections of slow clients, in bytes.
+pub(crate) const TRANSFERS_BYTES_MAX: u64 = 1 << 30;
 /// Maximum number of calls over HTTP/2 that are no streams.
 pub(crate) const HTTP2_REQUESTS_MAX: usize = 8_000;
 /// Maximum number of calls that wait for a lock or an election.

@@ -308,6 +308,8 @@ metrics! {
     );
     http_streams: IntGaugeVec =
         gauge_vec("revgate_http_streams", "Open streams: WebSockets, and responses in JSON lines.", &["kind"]);
+    front_end_panics: IntCounter =
+        counter("revgate_front_end_panics_total", "Panics that have ended a connection or a request, but not the member.");
     limit_used: IntGaugeVec = gauge_vec("revgate_limit_used", "Used part of a limit that clients share.", &["limit"]);
     limit_max: IntGaugeVec = gauge_vec("revgate_limit_max", "Size of a limit that clients share.", &["limit"]);
     limit_refusals: IntCounterVec =

@@ -8,6 +8,8 @@
 //! there to a service: by way of `json`, `websocket` or `grpc`. Every request gets a response, and the memory
 //! that a client can occupy is limited.
 
+#![cfg_attr(not(any(test, fuzzing)), deny(clippy::expect_used, clippy::panic, clippy::unreachable))]
+
 mod codec;
 mod connection;
 mod console;
@@ -45,6 +47,7 @@ pub(crate) use self::{
     connection::state::Api,
     net::{
         dial::{connect_tcp, dialer},
+        panics::front_end_panics,
         tls::self_signed::ensure as ensure_self_signed,
     },
     routing::split::ClientRequests,

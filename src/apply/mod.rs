@@ -72,6 +72,10 @@ pub use self::{
     authorize_range as check_range, authorize_txn as check_txn,
 };
 
+/// A put of this key panics.
+#[cfg(test)]
+pub(crate) const PANICKING_KEY: &str = "panic-in-apply";
+
 /// Outcome of a command that was not refused. Headers contain only the revision; `service` fills in the rest.
 #[derive(Debug)]
 pub enum Applied {

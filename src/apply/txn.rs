@@ -208,6 +208,8 @@ impl<'s> Execution<'s> {
     }
 
     pub(super) fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Failure> {
+        #[cfg(test)]
+        assert_ne!(request.key, super::PANICKING_KEY, "a test has asked for this panic");
         let (mut value, mut lease) = (request.value.clone(), request.lease);
         if !request.ignore_lease {
             self.check_lease(lease)?;

@@ -112,6 +112,7 @@ enum Command<const LAZY: bool = true> {
 ///
 /// Tools print results to standard output, and errors to standard error.
 pub fn run() -> ExitCode {
+    server::panic_hook::install();
     #[cfg(target_env = "gnu")]
     crate::memory::allocator::limit_arenas();
     let root = help::arranged(Cli::command());

@@ -10,6 +10,8 @@ pub(crate) const DETACHED_CONNECTION_BYTES: u64 = 2 << 10;
 pub(crate) const WEBSOCKET_CONNECTION_BYTES: u64 = 4 << 10;
 pub(crate) const HTTP1_CONNECTION_BYTES: u64 = 23 << 10;
 pub(crate) const HTTP2_CONNECTION_BYTES: u64 = 30 << 10;
+/// A place in h2's table of streams, which keeps its largest size until the connection ends.
+pub(crate) const HTTP2_TABLE_PLACE_BYTES: u64 = 400;
 /// The part of a connection's read buffer that the figures above include.
 pub(crate) const READ_BUFFER_BYTES: u64 = 16 << 10;
 /// Further memory of a connection with TLS.

@@ -19,6 +19,7 @@ mod memory_limit;
 mod monitor;
 pub(crate) mod offline;
 mod ownership;
+pub(crate) mod panic_hook;
 mod peers;
 pub mod process;
 mod repair;

@@ -62,14 +62,19 @@ class Http2:
         window = frame(WINDOW_UPDATE, 0, 0, struct.pack("!I", 1 << 30))
         client.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0) + window)
 
-    def begin(self, path, message, ends):
-        """Begins a gRPC call."""
+    def open(self, path):
+        """Returns the headers of the next gRPC call."""
         self.stream += 2
         headers = {":method": "POST", ":scheme": "http", ":authority": "localhost", ":path": path}
         pairs = (headers | {"content-type": "application/grpc"}).items()
         block = b"".join(bytes([0, len(name)]) + name.encode() + bytes([len(it)]) + it.encode() for name, it in pairs)
+        return frame(HEADERS, END_HEADERS, self.stream, block)
+
+    def begin(self, path, message, ends):
+        """Begins a gRPC call."""
+        headers = self.open(path)
         data = frame(DATA, END_STREAM * ends, self.stream, struct.pack("!BI", 0, len(message)) + message)
-        self.client.sendall(frame(HEADERS, END_HEADERS, self.stream, block) + data)
+        self.client.sendall(headers + data)
 
     def call(self, path, message, ends):
         """Begins a call, and waits for its first message."""
@@ -153,6 +158,15 @@ class Crowd:
 
     def http2(self):
         Http2(self._connect()).call("/etcdserverpb.Maintenance/Status", b"", ends=True)
+
+    def http2_after_refusals(self):
+        """Adds a connection on which the member has reset many calls, because it refused them before their bodies."""
+        connection = Http2(self._connect())
+        connection.client.sendall(frame(SETTINGS, 1, 0))
+        for _ in range(30):
+            connection.client.sendall(b"".join(connection.open("/etcdserverpb.KV/Missing") for _ in range(100)))
+            while connection.next_frame() != (RST_STREAM, 0, connection.stream):
+                pass
 
     def event_stream(self):
         self._ask(request("GET", f"/kv/{self._key()}?watch&initial&stale"), b"synced")

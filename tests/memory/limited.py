@@ -21,7 +21,7 @@ MIB = 1 << 20
 TXN_OPERATIONS_MAX = 128
 INSUFFICIENT_STORAGE = 507
 # The uses that end with their clients.
-CLIENT_USES = ("requests", "responses", "streams", "watches", "events", "waiters")
+CLIENT_USES = ("requests", "responses", "streams", "watches", "events", "transfers", "waiters")
 # The request for the metrics counts too.
 OWN_CALL_BYTES = 10 << 10
 

@@ -100,6 +100,9 @@ class Account(Scenario):
 
         self.check(member, grow, 1200)
 
+    def test_http2_connections_after_refusals(self):
+        self.check_clients("http2_after_refusals", count=15)
+
     def test_keys(self):
         self.check_keys(384_000)
 

@@ -17,10 +17,13 @@ use hyper::{
     header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, ETAG, HeaderValue, VARY},
 };
 
+use super::headers::{items, set_text};
 use crate::{
-    api::net::budget::{Account, Grant, uncounted_bytes_max},
+    api::net::{
+        budget::{Account, Grant, attach, uncounted_bytes_max},
+        panics::spawn_blocking,
+    },
     error::ApiError,
-    member::spawn_blocking,
 };
 
 /// Smallest response that is compressed, in bytes.
@@ -43,8 +46,7 @@ impl Encoding {
     /// entries are ignored.
     pub(crate) fn accepted(headers: &HeaderMap) -> Encoding {
         let (mut zstd, mut gzip, mut any) = (None, None, None);
-        let fields = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-        for (coding, weight) in fields.flat_map(|field| field.split(',')).filter_map(weighted) {
+        for (coding, weight) in items(headers, ACCEPT_ENCODING, b",").filter_map(weighted) {
             match coding {
                 _ if coding.eq_ignore_ascii_case("zstd") => zstd = Some(weight),
                 _ if coding.eq_ignore_ascii_case("gzip") || coding.eq_ignore_ascii_case("x-gzip") => {
@@ -95,6 +97,10 @@ pub(crate) fn is_small(response: &Response) -> bool {
 #[derive(Clone)]
 pub(crate) struct Reserved(pub(crate) Arc<Grant>);
 
+/// Marks the response to a probe or a scrape, which must not wait for the memory of other clients.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SkipsQueue;
+
 /// Compresses a complete response, unless it is small. A large body holds memory until the client has read it.
 pub(crate) async fn encode(
     mut response: Response,
@@ -129,6 +135,11 @@ async fn encode_large(
         body = encoded;
     }
     if grant.is_none() && body.len() > uncounted_bytes_max(version) {
+        // One such response at a time bounds the memory of a connection that does not read.
+        let skips_queue = head.extensions.get::<SkipsQueue>().is_some() && !account.connection().has_transfer();
+        if skips_queue && let Some(transfer) = account.connection().begin_transfer(body.len() as u64) {
+            return Ok(Response::from_parts(head, Body::from(attach(body, transfer))));
+        }
         grant = Some(account.take(body.len()).await?);
     }
     if let Some(grant) = grant {
@@ -161,11 +172,9 @@ fn vary_by_encoding(headers: &mut HeaderMap) {
 
 /// Makes the `ETag` of a compressed response weak. A strong tag identifies the exact bytes (RFC 9110, section 8.8.3).
 fn weaken_tag(headers: &mut HeaderMap) {
-    if let Some(tag) = headers.get_mut(ETAG)
-        && tag.as_bytes().starts_with(b"\"")
-        && let Ok(weak) = HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat())
-    {
-        *tag = weak;
+    if let Some(tag) = headers.get(ETAG).filter(|tag| tag.as_bytes().starts_with(b"\"")) {
+        let weak = format!("W/{}", String::from_utf8_lossy(tag.as_bytes()));
+        set_text(headers, ETAG, &weak);
     }
 }
 

@@ -120,7 +120,7 @@ fn base64_decode_lenient(text: &str) -> Option<Vec<u8>> {
         bits_held += 6;
         if bits_held >= 8 {
             bits_held -= 8;
-            decoded.push(u8::try_from((bits >> bits_held) & 0xff).expect("masked to eight bits"));
+            decoded.push((bits >> bits_held) as u8);
         }
     }
     Some(decoded)

@@ -157,7 +157,7 @@ impl<'a> Scanner<'a> {
         self.expect(Kind::Number)?;
         let rest = self.text.get(self.at..).unwrap_or_default();
         let length = number_length(rest).ok_or_else(|| self.error("malformed number"))?;
-        let text = std::str::from_utf8(&rest[..length]).expect("digits, signs and letters of a number are ASCII");
+        let text = std::str::from_utf8(&rest[..length]).map_err(|_| self.error("malformed number"))?;
         self.at += length;
         Ok(text)
     }

@@ -8,12 +8,12 @@ use std::{io::IoSlice, iter, sync::Arc};
 
 use bytes::{Buf, Bytes};
 use futures_util::{Stream, StreamExt as _, stream::BoxStream};
-use parking_lot::Mutex;
 
 use super::mapping::Value as _;
 use crate::{
-    api::net::budget::Grant,
+    api::net::budget::attach,
     proto::mvccpb::{self, event::EventType},
+    sync::Mutex,
     watch::{Event, EventBatch},
 };
 
@@ -22,7 +22,14 @@ use crate::{
 pub(crate) struct SharedText {
     /// Text before the events.
     head: Bytes,
-    events: Option<Box<Events>>,
+    shared: Option<Box<Shared>>,
+}
+
+/// The unwritten part of a text that other streams send too.
+#[derive(Debug)]
+enum Shared {
+    Events(Events),
+    Bytes(Bytes),
 }
 
 /// Unwritten events, and the text after them.
@@ -42,17 +49,45 @@ impl SharedText {
     pub(crate) fn new(head: Vec<u8>, batch: Arc<EventBatch>, end: &'static [u8]) -> SharedText {
         let mut events = Events { batch, end, bytes: 0, next: 0, written_bytes: 0 };
         events.bytes = events.parts().map(<[u8]>::len).sum();
-        SharedText { head: head.into(), events: Some(Box::new(events)) }
+        SharedText { head: head.into(), shared: Some(Box::new(Shared::Events(events))) }
     }
 
-    /// Returns the text, which holds `memory` until it is dropped.
-    pub(crate) fn holding(self, memory: Grant) -> SharedText {
-        SharedText { head: memory.attach(self.head), ..self }
+    /// Joins `head` and a shared `tail`.
+    pub(crate) fn with_tail(head: Vec<u8>, tail: Bytes) -> SharedText {
+        SharedText { head: head.into(), shared: Some(Box::new(Shared::Bytes(tail))) }
     }
 
-    /// Returns contiguous bytes. Only shared events are copied.
+    /// Returns the text, which keeps a guard until its last part is dropped.
+    pub(crate) fn holding(mut self, guard: impl Send + 'static) -> SharedText {
+        let last = match self.shared.as_deref_mut() {
+            Some(Shared::Bytes(tail)) => tail,
+            Some(Shared::Events(_)) | None => &mut self.head,
+        };
+        *last = attach(std::mem::take(last), guard);
+        self
+    }
+
+    /// Returns contiguous bytes. Only a text with a shared part is copied.
     pub(crate) fn into_bytes(mut self) -> Bytes {
-        if self.events.is_none() { self.head } else { self.copy_to_bytes(self.remaining()) }
+        if self.shared.is_none() { self.head } else { self.copy_to_bytes(self.remaining()) }
+    }
+
+    /// Returns the text in one piece, or in two if it has a shared tail.
+    pub(crate) fn into_pieces(mut self) -> impl Iterator<Item = Bytes> {
+        let tail = match self.shared.take_if(|shared| matches!(**shared, Shared::Bytes(_))).map(|shared| *shared) {
+            Some(Shared::Bytes(tail)) => Some(tail),
+            _ => None,
+        };
+        iter::once(self.into_bytes()).chain(tail)
+    }
+
+    fn shared_parts(&self) -> impl Iterator<Item = &[u8]> {
+        let (events, tail) = match self.shared.as_deref() {
+            Some(Shared::Events(events)) => (Some(events), None),
+            Some(Shared::Bytes(tail)) => (None, Some(&tail[..])),
+            None => (None, None),
+        };
+        events.into_iter().flat_map(Events::parts).chain(tail)
     }
 }
 
@@ -85,31 +120,36 @@ impl Events {
 
 impl<T: Into<Bytes>> From<T> for SharedText {
     fn from(text: T) -> SharedText {
-        SharedText { head: text.into(), events: None }
+        SharedText { head: text.into(), shared: None }
     }
 }
 
 impl Buf for SharedText {
     fn remaining(&self) -> usize {
-        self.head.len() + self.events.as_ref().map_or(0, |events| events.bytes)
+        self.head.len()
+            + match self.shared.as_deref() {
+                Some(Shared::Events(events)) => events.bytes,
+                Some(Shared::Bytes(tail)) => tail.len(),
+                None => 0,
+            }
     }
 
     fn chunk(&self) -> &[u8] {
-        let next = self.events.as_ref().filter(|_| self.head.is_empty()).and_then(|events| events.parts().next());
-        next.unwrap_or(&self.head)
+        if self.head.is_empty() { self.shared_parts().next().unwrap_or_default() } else { &self.head }
     }
 
     fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        let parts = iter::once(&self.head[..]).chain(self.events.iter().flat_map(|events| events.parts()));
-        let parts = parts.filter(|part| !part.is_empty());
+        let parts = iter::once(&self.head[..]).chain(self.shared_parts()).filter(|part| !part.is_empty());
         slices.iter_mut().zip(parts).map(|(slice, part)| *slice = IoSlice::new(part)).count()
     }
 
     fn advance(&mut self, count: usize) {
         let of_head = count.min(self.head.len());
         self.head.advance(of_head);
-        if let Some(events) = &mut self.events {
-            events.advance(count - of_head);
+        match self.shared.as_deref_mut() {
+            Some(Shared::Events(events)) => events.advance(count - of_head),
+            Some(Shared::Bytes(tail)) => tail.advance(count - of_head),
+            None => {}
         }
     }
 }

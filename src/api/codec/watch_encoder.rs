@@ -8,12 +8,6 @@ pub(crate) trait WatchEncoder: Send + 'static {
     /// True if several messages may share a frame. Some clients of JSON expect one in each chunk.
     const SHARES_FRAMES: bool = false;
 
-    /// Returns the bytes of a batch that a stream needs for itself. Streams share the text of live events, but each
-    /// reads its own history.
-    fn copied_bytes(batch_bytes: usize, is_live: bool) -> usize {
-        if is_live { 0 } else { batch_bytes }
-    }
-
     fn encode(&self, session: &WatchSession, delivery: Delivery) -> Result<SharedText, ApiError>;
 }
 

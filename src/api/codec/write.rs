@@ -103,5 +103,6 @@ pub(crate) fn bytes(out: &mut Vec<u8>, value: &[u8]) {
 
 /// Writes a string, with escape sequences where necessary.
 pub(crate) fn string(out: &mut Vec<u8>, value: &str) {
-    serde_json::to_writer(out, value).expect("a vector grows as needed");
+    let written = serde_json::to_writer(out, value);
+    debug_assert!(written.is_ok(), "a vector grows as needed");
 }

@@ -10,7 +10,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
@@ -31,6 +30,7 @@ use crate::{
     error::ApiError,
     limits::{self, Hold, LimitKind},
     service::ClientKey,
+    sync::Mutex,
 };
 
 /// A closing connection that is still idle after this time is dropped.
@@ -247,6 +247,9 @@ impl Drop for Connection {
     fn drop(&mut self) {
         self.admission.connections.by_id.lock().remove(&self.id);
         self.api.metrics.http_connections.dec();
+        if let bytes @ 1.. = self.control.reclaimed_bytes() {
+            self.api.services.core.limits.record_closed(self.peer(), bytes);
+        }
     }
 }
 

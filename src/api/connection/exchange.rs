@@ -11,7 +11,6 @@ use axum::{body::Body, http::Extensions};
 use bytes::Buf as _;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use http_body::{Frame, SizeHint};
-use parking_lot::Mutex;
 
 use super::connections::Connection;
 use crate::{
@@ -20,6 +19,7 @@ use crate::{
         telemetry::meter::Arrival,
     },
     limits::{Client, Hold},
+    sync::Mutex,
 };
 
 /// The connection and the arrival of a request. The router passes them in its extensions.

@@ -14,6 +14,7 @@ use super::{
     state::Api,
 };
 use crate::{
+    api::net::connection_memory::ConnectionMemory,
     memory::{
         Use,
         costs::{STREAM_BYTES, WATCH_BYTES},
@@ -34,6 +35,10 @@ const SPARE_IDLE_MIN: Duration = Duration::from_secs(1);
 const REPORTED_STREAMS_MAX: usize = 4_096;
 /// Longest wait for those sizes.
 const REPORT_WAIT_MAX: Duration = Duration::from_millis(200);
+/// Assumed size of the small events in the send buffer of a connection whose client does not read, in bytes.
+const SEND_BUFFER_BYTES: u64 = 128 << 10;
+/// An event takes memory as a record, and as a text that can be twice as large.
+const BYTES_PER_UNREAD_BYTE_MAX: f64 = 3.0;
 
 /// Runs until the task is stopped.
 pub(crate) async fn run(api: Arc<Api>, connections: Arc<Connections>) {
@@ -62,35 +67,28 @@ pub(crate) async fn run(api: Arc<Api>, connections: Arc<Connections>) {
             && !connections.is_limit_explicit()
             && connections.close_idle_for_memory(&api, idle_min) > 0;
         if let Some(time) = overdrawn_for.filter(|_| !has_closed_idle) {
-            close_largest(&api, &connections, overdraft, time < GRACE_TIME).await;
+            close_largest(&api, &connections, allowed(), time < GRACE_TIME).await;
         }
         sleep(RELEASE_TIME).await;
     }
 }
 
-/// Closes the connections that hold the most, until their memory covers `missing_bytes`.
-async fn close_largest(api: &Api, connections: &Connections, mut missing_bytes: u64, has_grace: bool) {
-    let watch_bytes = watch_bytes_by_client(api).await;
-    let mut open = connections.open.all();
-    let spares_requests = connections.has_few_without_streams(api);
-    open.retain(|connection| !connection.control().is_closed() && (connection.has_stream() || !spares_requests));
-    // The hub does not know the events that are being written. They wait for the clients that do not read.
-    let is_blocked = |connection: &Connection| connection.has_stream() && connection.control().is_blocked();
-    // A client that reads gets some time for a large revision.
-    if has_grace && api.services.core.memory().is_overdrawn_by_events() {
-        open.retain(|connection| is_blocked(connection));
+/// Closes the connections that hold the most, until their memory covers the overdraft beyond `allowed_bytes`.
+async fn close_largest(api: &Api, connections: &Connections, allowed_bytes: u64, has_grace: bool) {
+    let memory = api.services.core.memory();
+    // Without the report, connections that hold little could seem the largest.
+    let Some(watches) = watches_by_client(api).await.or_else(|| (!has_grace).then(HashMap::new)) else { return };
+    let mut open = held_bytes(connections.open.all(), &watches, memory.used(Use::Events));
+    let returning_bytes =
+        open.extract_if(.., |(_, connection)| connection.control().is_closed()).map(|(bytes, _)| bytes);
+    let mut missing_bytes = memory.overdraft().saturating_sub(allowed_bytes + returning_bytes.sum::<u64>());
+    if connections.has_few_without_streams(api) {
+        open.retain(|(_, connection)| connection.has_stream() || connection.control().has_transfer());
     }
-    let blocked_count = open.iter().filter(|connection| is_blocked(connection)).count().max(1);
-    let unread_bytes = api.services.core.memory().used(Use::Events) / blocked_count as u64;
-    let held_bytes = |connection: &Arc<Connection>| {
-        // Each open call holds a reference, beside the connection's task and the list.
-        let calls = Arc::strong_count(connection).saturating_sub(2) as u64;
-        connection.control().memory_bytes()
-            + calls * STREAM_BYTES
-            + watch_bytes.get(&connection.peer()).unwrap_or(&0)
-            + if is_blocked(connection) { unread_bytes } else { 0 }
-    };
-    let mut open = Vec::from_iter(open.into_iter().map(|connection| (held_bytes(&connection), connection)));
+    // A client that reads gets some time for a large revision.
+    if has_grace && memory.is_overdrawn_by_events() {
+        open.retain(|(_, connection)| connection.has_stream() && connection.control().is_blocked());
+    }
     // Connections of similar age are neighbors in the heap, so their gaps join.
     sort::by_key(&mut open, |(bytes, connection)| Reverse((bytes.checked_ilog2(), connection.opened_at())));
     for (bytes, connection) in open.iter().take(open.len().div_ceil(CLOSED_TOGETHER_SHARE)) {
@@ -109,14 +107,51 @@ async fn close_largest(api: &Api, connections: &Connections, mut missing_bytes: 
     }
 }
 
-/// Returns the memory of the watches and the queued events of each connection, in bytes.
-async fn watch_bytes_by_client(api: &Api) -> HashMap<SocketAddr, u64> {
-    let mut by_client = HashMap::new();
+/// Returns each connection with the memory that it holds, in bytes. Connections share events, so the `event_bytes` of
+/// the account are divided by the amount that each has not read.
+fn held_bytes(
+    open: Vec<Arc<Connection>>,
+    watches: &HashMap<SocketAddr, Watches>,
+    event_bytes: u64,
+) -> Vec<(u64, Arc<Connection>)> {
+    let watches_of = |connection: &Connection| watches.get(&connection.peer()).copied().unwrap_or_default();
+    let unread_bytes = |connection: &Arc<Connection>| {
+        let control = connection.control();
+        let buffered_bytes = if control.is_blocked() && connection.has_stream() { SEND_BUFFER_BYTES } else { 0 };
+        let large_bytes = control.memory().map_or(0, ConnectionMemory::unread_event_bytes);
+        watches_of(connection).queued_bytes + large_bytes + buffered_bytes
+    };
+    let unread = Vec::from_iter(open.iter().map(unread_bytes));
+    let bytes_per_unread_byte = event_bytes as f64 / unread.iter().sum::<u64>().max(1) as f64;
+    let held = |(connection, unread_bytes): (Arc<Connection>, u64)| {
+        // Each open call holds a reference, beside the connection's task and the list.
+        let calls = Arc::strong_count(&connection).saturating_sub(2) as u64;
+        let bytes = connection.control().memory_bytes()
+            + calls * STREAM_BYTES
+            + watches_of(&connection).count * WATCH_BYTES as u64
+            + (unread_bytes as f64 * bytes_per_unread_byte.min(BYTES_PER_UNREAD_BYTE_MAX)) as u64;
+        (bytes, connection)
+    };
+    open.into_iter().zip(unread).map(held).collect()
+}
+
+/// The watches of one connection.
+#[derive(Clone, Copy, Debug, Default)]
+struct Watches {
+    count: u64,
+    queued_bytes: u64,
+}
+
+/// Returns the watches of each connection, or `None` if the hub does not report them in time.
+async fn watches_by_client(api: &Api) -> Option<HashMap<SocketAddr, Watches>> {
     let report = timeout(REPORT_WAIT_MAX, api.services.core.hub_report(REPORTED_STREAMS_MAX)).await;
-    for stream in report.into_iter().flatten().flat_map(|report| report.streams) {
+    let mut by_client = HashMap::<_, Watches>::new();
+    for stream in report.into_iter().flatten().next()?.streams {
         if let Some(peer) = stream.client.peer {
-            *by_client.entry(peer).or_default() += (stream.watches * WATCH_BYTES + stream.queued_bytes) as u64;
+            let watches = by_client.entry(peer).or_default();
+            watches.count += stream.watches as u64;
+            watches.queued_bytes += stream.queued_bytes as u64;
         }
     }
-    by_client
+    Some(by_client)
 }

@@ -9,7 +9,7 @@ use tokio_util::{
 
 use crate::{
     api::{
-        net::budget::Budget,
+        net::{budget::Budget, panics::contain},
         request::{access::Access, limits::Limits, login::Logins},
         telemetry::{
             meter::{Meter, OpenStreams},
@@ -135,6 +135,11 @@ impl Api {
     pub(crate) fn own_error<'e>(&self, caller: &Caller, error: &'e ApiError) -> &'e ApiError {
         let needs_login = *error == ApiError::AuthOldRevision && self.services.auth.is_outdated(caller);
         if needs_login { &ApiError::InvalidAuthToken } else { error }
+    }
+
+    /// Starts a further task for a connection. A panic ends only that task.
+    pub(crate) fn spawn_for_client(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(contain(&self.metrics.front_end_panics, work));
     }
 
     /// Registers a call that may write. Watches stay open until the guard is dropped.

@@ -22,6 +22,7 @@ use crate::{
         request::limits::{next_piece, reserve_message},
     },
     error::ApiError,
+    memory::SMALL_HTTP2_BYTES_MAX,
 };
 
 pub(super) const GRPC_CONTENT_TYPE: &str = "application/grpc";
@@ -90,17 +91,29 @@ pub(super) fn prefix(message_bytes: usize) -> Result<[u8; PREFIX_BYTES], ApiErro
 
 /// Encodes a message, with its prefix.
 pub(super) fn encode(message: &impl Message) -> Result<Vec<u8>, ApiError> {
-    encode_with_fields(message, &[])
+    encode_start(message, 0)
 }
 
-/// Like [`encode`], with further fields that are already encoded.
-pub(super) fn encode_with_fields(message: &impl Message, fields: &[u8]) -> Result<Vec<u8>, ApiError> {
-    let message_bytes = message.encoded_len() + fields.len();
-    let mut out = Vec::with_capacity(PREFIX_BYTES + message_bytes);
-    out.extend_from_slice(&prefix(message_bytes)?);
+/// Like [`encode`], for a message that is far below 4 GiB.
+pub(super) fn encode_small(message: &impl Message) -> Vec<u8> {
+    let message_bytes = message.encoded_len();
+    let [a, b, c, d] = (message_bytes as u32).to_be_bytes();
+    encode_after([0, a, b, c, d], message, message_bytes)
+}
+
+/// Like [`encode`], for a message that continues with `further_bytes` of encoded fields.
+pub(super) fn encode_start(message: &impl Message, further_bytes: usize) -> Result<Vec<u8>, ApiError> {
+    let own_bytes = message.encoded_len();
+    // The caller appends small fields.
+    let appended_bytes = if further_bytes <= SMALL_HTTP2_BYTES_MAX { further_bytes } else { 0 };
+    Ok(encode_after(prefix(own_bytes + further_bytes)?, message, own_bytes + appended_bytes))
+}
+
+fn encode_after(prefix: [u8; PREFIX_BYTES], message: &impl Message, capacity: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(PREFIX_BYTES + capacity);
+    out.extend_from_slice(&prefix);
     message.encode_raw(&mut out);
-    out.extend_from_slice(fields);
-    Ok(out)
+    out
 }
 
 /// Creates a response with encoded messages. An error becomes the status in the trailers.
@@ -145,7 +158,8 @@ pub(super) fn respond_with_frames(
 /// Returns the trailers of a call that failed after its first message.
 pub(super) fn failure(error: &ApiError) -> HeaderMap {
     let mut trailers = HeaderMap::new();
-    // Cannot fail: the text of a status is percent-encoded, so a header can contain it.
-    let _ = stream_status(error).add_header(&mut trailers);
+    if let Err(error) = stream_status(error).add_header(&mut trailers) {
+        tracing::error!(%error, "failed to write the status of a call");
+    }
     trailers
 }

@@ -7,7 +7,7 @@ use axum::{body::Body, http::request::Parts, response::Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body::Frame;
-use prost::encode_length_delimiter;
+use prost::encoding::encode_varint;
 
 use super::{decode::decode, message};
 use crate::{
@@ -81,6 +81,6 @@ fn check_stream(request: &RangeRequest) -> Result<(), ApiError> {
 /// Returns the bytes that make a `RangeStreamResponse` of the following piece.
 fn head_of_piece(piece_bytes: usize) -> Result<Bytes, ApiError> {
     let mut field = vec![RANGE_RESPONSE_TAG];
-    encode_length_delimiter(piece_bytes, &mut field).expect("a vector grows as needed");
+    encode_varint(piece_bytes as u64, &mut field);
     Ok([&message::prefix(field.len() + piece_bytes)?[..], &field].concat().into())
 }

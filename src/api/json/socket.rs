@@ -77,7 +77,7 @@ pub(crate) async fn upgrade(rpc: Option<Arc<TextRpc>>, exchange: Exchange, reque
     call.upgrade();
     // A browser can read an error only in the socket.
     let readers = (reader, StreamReader::new(api, &head));
-    api.tasks.clone().spawn(async move {
+    Arc::clone(api).spawn_for_client(async move {
         // If the upgrade fails, the client has disconnected.
         let Ok(upgraded) = on_upgrade.await else { return };
         tokio::select! {

@@ -18,7 +18,7 @@ use tokio::time::interval;
 
 use super::{
     parameters::Parameters,
-    problem::{Failure, bad_request, unavailable},
+    problem::{Failure, REVISION_HEADER, bad_request, unavailable},
 };
 use crate::{
     api::{connection::state::Api, pipeline::call::Call},
@@ -30,9 +30,6 @@ use crate::{
     },
     service::{Caller, KeyRead},
 };
-
-/// Header with the current revision of the store.
-pub(super) const REVISION_HEADER: HeaderName = HeaderName::from_static("revgate-revision");
 
 /// Headers that prevent browsers from running values as scripts, and make caches check for changes.
 pub(super) const SAFE_HEADERS: [(HeaderName, HeaderValue); 3] = [

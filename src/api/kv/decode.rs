@@ -13,11 +13,10 @@ use super::{
     problem::{Failure, bad_request, undecodable},
 };
 use crate::{
-    api::{connection::connections::Connection, pipeline::call::Call},
+    api::{connection::connections::Connection, net::panics::run_blocking, pipeline::call::Call},
     error::ApiError,
     kubernetes::{self, DecodeOptions, Decoded},
     proto::mvccpb::KeyValue,
-    service::run_blocking,
 };
 
 /// A decoded part of a watch ends when its text reaches this size, in bytes. The last message may exceed the limit.
@@ -48,7 +47,7 @@ pub(super) async fn key(
     // Release first: requests that hold memory while they wait for more could deadlock.
     call.memory.release();
     call.memory.reserve(memory_bytes(kv.value.len())).await?;
-    let text = run_blocking((), move || Ok(key_text(&kv, show_secrets, as_entry))).await?;
+    let text = run_blocking(move || Ok(key_text(&kv, show_secrets, as_entry))).await?;
     text.map_err(undecodable)
 }
 
@@ -82,7 +81,7 @@ pub(super) async fn part(
 ) -> Result<(Bytes, usize), ApiError> {
     let mut memory = connection.account().take(memory_bytes(value_bytes).saturating_add(2 * PART_BYTES)).await?;
     let connection = Arc::clone(connection);
-    run_blocking((), move || {
+    run_blocking(move || {
         let mut text = Vec::new();
         let written = write(&connection, &mut text);
         Ok((memory.split(text.len()).attach_response(text, connection.account()), written))

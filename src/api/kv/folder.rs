@@ -8,11 +8,11 @@ use hyper::{StatusCode, header::CONTENT_TYPE};
 
 use super::{
     conditions,
-    context::{Context, REVISION_HEADER, SAFE_HEADERS},
+    context::{Context, SAFE_HEADERS},
     decode,
     formats::{FolderWriter, Format},
     page::{Content, page},
-    problem::{Failure, bad_request},
+    problem::{Failure, REVISION_HEADER, bad_request},
     target::Target,
     time,
     value::{Written, revision_of},

@@ -20,13 +20,13 @@ enum Access {
 }
 
 /// Returns the refusal for the keys that a URL names. Parses the URL again, so that permitted requests pay nothing.
-pub(super) fn of_url(call: &Call, head: &Parts) -> ApiError {
+pub(super) fn of_url(call: &Call, head: &Parts, method: &Method) -> ApiError {
     let path = head.uri.path();
     let target = Parameters::parse(head.uri.query().unwrap_or_default())
-        .and_then(|mut parameters| Target::parse(&head.method, path, &mut parameters));
+        .and_then(|mut parameters| Target::parse(method, path, &mut parameters));
     match target {
         Ok(target) if super::is_below(path, "/kv") || super::is_below(path, "/lock") => {
-            of_target(call, &target, &head.method)
+            of_target(call, &target, method)
         }
         _ => ApiError::PermissionDenied,
     }

@@ -16,6 +16,7 @@ mod forbidden;
 mod formats;
 mod history;
 mod hold;
+mod initial;
 mod lock;
 mod page;
 mod parameters;
@@ -125,7 +126,7 @@ fn handle(call: &mut Call, head: Parts, body: Body) -> Step<'_, Response> {
         match dispatch(call, &head, body).await {
             Ok(response) => Ok(response),
             Err(Failure::Problem(problem)) => Ok(problem.into_response()),
-            Err(Failure::Service(ApiError::PermissionDenied)) => Err(forbidden::of_url(call, &head)),
+            Err(Failure::Service(ApiError::PermissionDenied)) => Err(forbidden::of_url(call, &head, &head.method)),
             Err(Failure::Service(error)) => Err(error),
         }
     })

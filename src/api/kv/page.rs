@@ -18,9 +18,9 @@ use crate::{
     api::{
         codec::range_writer::ListFormat as _,
         codec::write::{self, Array, Object},
+        net::panics::run_blocking,
     },
     error::ApiError,
-    member::spawn_blocking,
     mvcc::{KeyValueRef, LevelEntry, MvccError},
     proto::etcdserverpb::RangeRequest,
     service::{Count, NameFilter, RangeRead, read_error},
@@ -123,11 +123,7 @@ pub(super) async fn page(
             let mut entries = EntryWriter { values, value_bytes_max, skipped_bytes: None };
             content.write(read, &query, &mut entries).map(|page| (page, entries.skipped_bytes))
         };
-        let (page, skipped_bytes) = if is_long {
-            spawn_blocking(write).await.unwrap_or_else(|error| Err(ApiError::Internal(error.to_string())))?
-        } else {
-            write()?
-        };
+        let (page, skipped_bytes) = if is_long { run_blocking(write).await? } else { write()? };
         let Some(bytes) = skipped_bytes else { break page };
         value_bytes_max = bytes.max(value_bytes_max.saturating_mul(2));
         // Requests that hold memory while they wait for more could deadlock.

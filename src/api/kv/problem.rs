@@ -14,12 +14,14 @@ use hyper::{
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::context::REVISION_HEADER;
 use crate::{
     api::{codec::reply, connection::state::Api, request::credentials::token_cookie},
     error::{ApiError, Code, Reason},
     usage::exceeds_rate,
 };
+
+/// Header with the current revision of the store.
+pub(super) const REVISION_HEADER: HeaderName = HeaderName::from_static("revgate-revision");
 
 /// Reason why a request failed.
 #[derive(Debug)]

@@ -20,6 +20,7 @@ use serde::Serialize;
 use super::{
     context::Context,
     events::EventFormat,
+    forbidden,
     hold::{self, Hold},
     parameters::Parameters,
     problem::{self, Failure, Problem, RequestKind, bad_request, unavailable},
@@ -105,7 +106,7 @@ pub(super) async fn upgrade(meter: &Arc<Meter>, exchange: Exchange, request: Req
             Outcome::Refused(problem)
         }
     };
-    api.tasks.clone().spawn(async move {
+    Arc::clone(api).spawn_for_client(async move {
         tokio::select! {
             () = serve(on_upgrade, &connection, outcome) => {}
             () = connection.control().closed() => {}
@@ -140,7 +141,12 @@ async fn open(call: &mut Call, api: &Api, head: &mut Parts, is_known_page: bool)
     }
     if parameters.switch("hold", false)? {
         let context = Context { call, api, head, parameters, resolved_revision: None };
-        return Ok(Some(Purpose::Hold(Box::pin(hold::open(context)).await?)));
+        return match Box::pin(hold::open(context)).await {
+            Err(Failure::Service(ApiError::PermissionDenied)) => {
+                Err(forbidden::of_url(call, head, &Method::PUT).into())
+            }
+            opened => Ok(Some(Purpose::Hold(opened?))),
+        };
     }
     if !head.uri.path().starts_with("/kv") || !parameters.switch("watch", true)? {
         return Err(bad_request(

@@ -1,6 +1,6 @@
 //! Watches: streams the changes of a key, a folder or a selection, or returns the next change.
 
-use std::{convert::Infallible, future::ready, iter, ops::ControlFlow, time::Duration};
+use std::{convert::Infallible, future::ready, iter, time::Duration};
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
@@ -13,27 +13,25 @@ use tokio::{task::yield_now, time::Instant};
 
 use super::{
     changes::{Changes, Delivered, WatchedKeys},
-    context::{Context, REVISION_HEADER, forbid_storing},
-    decode::{self, PART_BYTES},
-    entry::Values,
-    event_source,
+    context::{Context, forbid_storing},
+    decode, event_source,
     events::{EventFormat, EventWriter},
     forbidden,
+    initial::{self, Part},
     parameters::WAIT_MAX,
-    problem::{Failure, bad_request},
+    problem::{Failure, REVISION_HEADER, bad_request},
     resume::{Gap, RESET_ID, ResumePoint},
     target::Target,
 };
 use crate::{
     api::{
         codec::reply::UNBUFFERED,
+        net::budget::Grant,
         pipeline::{stream::StreamKind, watch::Watcher},
         request::head::IsHead,
     },
     error::ApiError,
     input::{format_time, parse_duration},
-    proto::etcdserverpb::RangeRequest,
-    service::{Count, read_error},
 };
 
 /// After this time without a change, the server sends `progress`. This message also keeps proxies from closing the
@@ -41,10 +39,6 @@ use crate::{
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// Each `progress` costs a call to the leader.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Number of keys of the initial state that are read at a time.
-const INITIAL_KEYS: i64 = 100;
-/// A part of the initial state ends when its keys and values reach this size, in bytes.
-const INITIAL_BYTES: usize = 256 << 10;
 /// Maximum size of the decoded changes in the response to a long poll, in bytes.
 const DECODED_POLL_BYTES_MAX: usize = 8 << 20;
 /// A longer response to a long poll is sent in pieces of this size, so that it needs no copy of its events.
@@ -213,7 +207,11 @@ impl WatchStream {
                     yield_now().await;
                     match Box::pin(self.send_initial(&mut text, revision, next_key)).await {
                         Err(ApiError::Compacted) => self.phase = Phase::Reset(Gap::Compacted),
-                        sent => sent?,
+                        sent => {
+                            if let Some(memory) = sent? {
+                                return Ok(memory.attach_response(text, self.keys.watcher.connection.long_answers()));
+                            }
+                        }
                     }
                 }
                 Phase::Changes(changes) => {
@@ -249,69 +247,25 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Sends a part of the initial state, and `synced` after the last one.
-    async fn send_initial(&mut self, text: &mut Vec<u8>, revision: i64, next_key: Bytes) -> Result<(), ApiError> {
-        let request = RangeRequest {
-            key: next_key,
-            range_end: self.keys.range_end.clone(),
-            revision,
-            limit: INITIAL_KEYS,
-            serializable: self.keys.is_stale,
-            keys_only: self.keys.writer.values == Values::Omitted,
-            ..Default::default()
-        };
-        let Watcher { connection, caller, .. } = &self.keys.watcher;
-        let mut read =
-            connection.api().services.kv.open_range(caller, &request, self.keys.filter(), Count::Omitted).await?;
-        let revision = read.cursor.revision();
-        let (mut last_key, mut bytes) = (None, 0);
-        let (writer, mut undecoded) = (self.keys.writer, Vec::new());
-        read.cursor
-            .next_chunk_while(INITIAL_KEYS as usize, &mut |kv| {
-                if writer.values.are_decoded() {
-                    undecoded.push(kv.to_owned());
-                } else {
-                    writer.initial(text, kv);
-                }
-                last_key = Some(Bytes::copy_from_slice(kv.key));
-                bytes += kv.key.len() + kv.value.len();
-                if bytes < INITIAL_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })
-            .map_err(read_error)?;
-        // A page can end without a key, if its patterns have skipped too many.
-        last_key = read.cursor.page_end().map(Bytes::copy_from_slice).or(last_key);
-        drop(read);
-        if let Some(largest) = undecoded.iter().map(|kv| kv.value.len()).max() {
-            let mut keys = Vec::from_iter(undecoded.iter().map(|kv| kv.key.clone()));
-            let (part, written) = decode::part(&self.keys.watcher.connection, largest, move |_, out| {
-                for (position, kv) in undecoded.iter().enumerate() {
-                    if out.len() >= PART_BYTES {
-                        return position;
-                    }
-                    writer.initial(out, kv.into());
-                }
-                undecoded.len()
-            })
-            .await?;
-            text.extend_from_slice(&part);
-            keys.truncate(written);
-            last_key = keys.pop();
-        }
+    /// Sends a part of the initial state, and `synced` after the last one. Returns the memory of a large part.
+    async fn send_initial(
+        &mut self,
+        text: &mut Vec<u8>,
+        revision: i64,
+        next_key: Bytes,
+    ) -> Result<Option<Grant>, ApiError> {
+        let Part { revision, last_key, memory } = initial::write_part(&self.keys, text, revision, next_key).await?;
         match last_key {
             Some(last_key) if !self.keys.range_end.is_empty() => {
                 self.phase = Phase::Initial { revision, next_key: [&last_key[..], b"\0"].concat().into() };
             }
             _ => {
-                self.keys.writer.control(
-                    text,
-                    "synced",
-                    revision,
-                    self.keys.watcher.connection.api().services.kv.stamps(),
-                );
+                let stamps = self.keys.watcher.connection.api().services.kv.stamps();
+                self.keys.writer.control(text, "synced", revision, stamps);
                 self.phase = Phase::Changes(Box::new(self.keys.changes_after(revision).await?));
             }
         }
-        Ok(())
+        Ok(memory)
     }
 }
 

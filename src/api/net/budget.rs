@@ -3,11 +3,12 @@
 //! Small requests and responses are not counted. Larger ones wait until enough memory is free, so a burst of large
 //! requests takes more time instead of more memory. Free memory goes alternately to the oldest and to the newest
 //! waiting request. So old requests are not starved, and a new request is served soon even if hundreds of older ones
-//! are waiting. When memory is short, the module closes connections whose clients hold memory, but send their request
-//! or read their response too slowly.
+//! are waiting. A slow client keeps no other request waiting: see `client_holds`.
+
+mod client_holds;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -15,14 +16,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use self::client_holds::{ClientHolds, Penalty};
 use super::control::ConnectionControl;
 use crate::{
     error::ApiError,
     memory::{CONNECTION_SHARE, Charge, MemoryAccount, SMALL_BYTES_MAX, SMALL_HTTP2_BYTES_MAX, Shares, Use},
+    sync::Mutex,
 };
 use bytes::Bytes;
 use hyper::Version;
-use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
     time::timeout,
@@ -37,11 +39,6 @@ const MEMORY_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Longest time that a request waits for more memory while it already holds some. It is short, because such requests
 /// could wait for each other.
 const GROWTH_WAIT_MAX: Duration = Duration::from_secs(3);
-/// Time that a client may hold memory without progress while other requests wait for memory.
-const CLIENT_HOLDS_MAX: Duration = Duration::from_secs(2);
-/// Bytes that a client may hold for each byte that it sends or reads within [`CLIENT_HOLDS_MAX`]. A request holds four
-/// times its size, so a client must send the request within half a minute.
-const HELD_BYTES_PER_PROGRESS: u64 = 60;
 /// Pause between two attempts to reclaim memory.
 const RECLAIM_INTERVAL: Duration = Duration::from_millis(100);
 /// Largest body that is never counted, in bytes.
@@ -67,10 +64,9 @@ struct BudgetState {
     waiting: VecDeque<Waiter>,
     /// True if the newest waiting request is served next.
     newest_is_next: bool,
-    /// Memory held by clients that are sending a request or reading a response, oldest first.
-    held_by_clients: BTreeMap<u64, ClientHold>,
-    last_hold: u64,
-    reclaimed_at: Option<Instant>,
+    client_holds: ClientHolds,
+    /// Time of the last search for connections to close.
+    searched_at: Option<Instant>,
 }
 
 /// The most that a budget may hold, even if more memory is available.
@@ -85,34 +81,6 @@ enum Ceiling {
 struct Waiter {
     bytes: i64,
     granted: oneshot::Sender<Grant>,
-}
-
-#[derive(Debug)]
-struct ClientHold {
-    bytes: i64,
-    since: Instant,
-    /// Traffic of the connection up to `since`, in bytes.
-    traffic_bytes: u64,
-    connection: ConnectionControl,
-}
-
-impl ClientHold {
-    fn begin(bytes: i64, connection: ConnectionControl) -> ClientHold {
-        ClientHold { bytes, since: Instant::now(), traffic_bytes: connection.traffic_bytes(), connection }
-    }
-
-    /// Returns true if the client has held the memory for too long without progress. Progress restarts the time.
-    fn is_stalled(&mut self) -> bool {
-        if self.since.elapsed() < CLIENT_HOLDS_MAX {
-            return false;
-        }
-        let moved_bytes = self.connection.traffic_bytes() - self.traffic_bytes;
-        if moved_bytes <= self.bytes.unsigned_abs() / HELD_BYTES_PER_PROGRESS {
-            return true;
-        }
-        *self = ClientHold::begin(self.bytes, self.connection.clone());
-        false
-    }
 }
 
 impl Budget {
@@ -137,16 +105,22 @@ impl Budget {
             ceiling,
             waiting: VecDeque::new(),
             newest_is_next: false,
-            held_by_clients: BTreeMap::new(),
-            last_hold: 0,
-            reclaimed_at: None,
+            client_holds: ClientHolds::default(),
+            searched_at: None,
         })))
     }
 
     /// Takes memory if enough is free. Waiting requests go first, unless `overtakes` is set.
     fn try_take(&self, bytes: usize, overtakes: bool) -> Option<Grant> {
         let mut state = self.0.lock();
-        let bytes = state.covered(signed(bytes)).filter(|_| overtakes || state.waiting.is_empty())?;
+        if !overtakes && !state.waiting.is_empty() {
+            return None;
+        }
+        let bytes = state.covered(signed(bytes)).or_else(|| {
+            let missing_bytes = state.missing_bytes_for(signed(bytes));
+            state.move_client_holds(missing_bytes, Instant::now());
+            state.covered(signed(bytes))
+        })?;
         Some(self.grant(&mut state, bytes))
     }
 
@@ -179,28 +153,22 @@ impl Budget {
         timeout(wait_max, granted).await.map_err(|_| ApiError::TooManyRequests)
     }
 
-    /// Closes connections whose clients hold memory without progress, oldest first, until all waiting requests are
-    /// covered.
+    /// Frees the memory that slow clients hold, until all waiting requests are covered.
     fn reclaim(&self) {
         let mut state = self.0.lock();
         // Remove requests that no longer wait. Their channels are closed.
         state.waiting.retain(|waiter| !waiter.granted.is_closed());
         self.serve_waiting(&mut state);
-        if state.reclaimed_at.is_some_and(|at| at.elapsed() < RECLAIM_INTERVAL) {
-            return;
+        let (now, missing_bytes) = (Instant::now(), state.missing_bytes());
+        state.move_client_holds(missing_bytes, now);
+        self.serve_waiting(&mut state);
+        let missing_bytes = state.missing_bytes();
+        // Each waiting request gets here, and the search visits every hold.
+        if missing_bytes > 0 && state.searched_at.is_none_or(|at| now - at >= RECLAIM_INTERVAL / 2) {
+            state.searched_at = Some(now);
+            let spared_bytes = state.bytes_max().unsigned_abs() / 2;
+            state.client_holds.close_slow(missing_bytes, spared_bytes, now);
         }
-        let waiting_bytes = state.waiting.iter().map(|waiter| waiter.bytes).fold(0, i64::saturating_add);
-        let mut missing_bytes = waiting_bytes.min(state.bytes_max()) - state.free_bytes();
-        let BudgetState { held_by_clients, reclaimed_at, .. } = &mut *state;
-        held_by_clients.retain(|_, hold| {
-            if missing_bytes <= 0 || !hold.is_stalled() {
-                return true;
-            }
-            hold.connection.close_now();
-            missing_bytes -= hold.bytes;
-            *reclaimed_at = Some(Instant::now());
-            false
-        });
     }
 
     fn serve_waiting(&self, state: &mut BudgetState) {
@@ -237,6 +205,28 @@ impl BudgetState {
         self.used.resize(self.used.bytes().saturating_add_signed(bytes));
     }
 
+    /// Returns the memory that the waiting requests lack, in bytes.
+    fn missing_bytes(&self) -> u64 {
+        self.missing_bytes_for(self.waiting.iter().map(|waiter| waiter.bytes).fold(0, i64::saturating_add))
+    }
+
+    fn missing_bytes_for(&self, wanted_bytes: i64) -> u64 {
+        let missing_bytes = wanted_bytes.min(self.bytes_max()) - self.free_bytes();
+        if wanted_bytes > 0 { missing_bytes.try_into().unwrap_or(0) } else { 0 }
+    }
+
+    fn move_client_holds(&mut self, missing_bytes: u64, now: Instant) {
+        let moved_bytes = self.client_holds.move_out(missing_bytes, self.used.account(), now);
+        self.add(-moved_bytes.cast_signed());
+    }
+
+    fn end_hold(&mut self, hold: &mut Option<u64>) {
+        if let Some(number) = hold.take() {
+            let moved_bytes = self.client_holds.end(number);
+            self.add(moved_bytes.cast_signed());
+        }
+    }
+
     /// Returns the size of the grant for `bytes` if that memory is free. A request for more than the whole budget gets
     /// the whole budget.
     fn covered(&self, bytes: i64) -> Option<i64> {
@@ -266,9 +256,10 @@ pub(crate) struct Grant {
 
 impl Grant {
     /// Adjusts the grant to the memory that is really used. Never waits: if the budget is exceeded, later requests wait
-    /// instead.
+    /// instead. Ends a hold by the client.
     pub(crate) fn resize(&mut self, bytes: usize) {
         let mut state = self.budget.0.lock();
+        state.end_hold(&mut self.client_hold);
         let bytes = signed(bytes);
         state.add(bytes - self.bytes);
         self.bytes = bytes;
@@ -305,36 +296,36 @@ impl Grant {
         self.budget.0.lock().free_bytes() < 0
     }
 
-    /// Marks the memory as held by the client of `account`. Under pressure, that client must make progress or its
-    /// connection is closed.
+    /// Marks the memory as held by the client of `account`. If other requests need the memory, it moves to the
+    /// connection, or the client must be quick to keep its connection.
     pub(crate) fn hold_by_client(&mut self, account: &Account) {
-        self.release_by_client();
-        let mut state = self.budget.0.lock();
-        state.last_hold += 1;
-        let hold = ClientHold::begin(self.bytes, account.0.connection.clone());
-        let number = state.last_hold;
-        state.held_by_clients.insert(number, hold);
-        self.client_hold = Some(number);
+        self.begin_hold(account, Penalty::Close);
     }
 
-    /// Marks the memory as no longer held by the client.
+    /// Like [`Grant::hold_by_client`], for memory that lasts for a whole response. It never closes the connection.
+    pub(crate) fn hold_during_transfer(&mut self, account: &Account) {
+        self.begin_hold(account, Penalty::None);
+    }
+
+    fn begin_hold(&mut self, account: &Account, penalty: Penalty) {
+        self.release_by_client();
+        let (bytes, connection) = (self.bytes.unsigned_abs(), account.0.connection.clone());
+        self.client_hold = Some(self.budget.0.lock().client_holds.begin(bytes, penalty, connection, Instant::now()));
+    }
+
+    /// Marks the memory as no longer held by the client. Memory that has moved counts in the budget again.
     pub(crate) fn release_by_client(&mut self) {
-        if let Some(number) = self.client_hold.take() {
-            self.budget.0.lock().held_by_clients.remove(&number);
+        if self.client_hold.is_some() {
+            self.budget.0.lock().end_hold(&mut self.client_hold);
         }
     }
 
-    /// Like [`Grant::attach`], but first adjusts the grant to the size of the response, and marks the memory as held by
-    /// the client.
+    /// Adjusts the grant to the size of a response. Returns the response, which holds the memory until the client has
+    /// read it.
     pub(crate) fn attach_response(mut self, text: impl AsRef<[u8]> + Send + 'static, account: &Account) -> Bytes {
         self.resize(text.as_ref().len());
         self.hold_by_client(account);
-        self.attach(text)
-    }
-
-    /// Returns the text as [`Bytes`] that hold the grant until the connection has written them.
-    pub(crate) fn attach(self, text: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        Bytes::from_owner(Granted { text, _grant: self })
+        attach(text, self)
     }
 }
 
@@ -343,19 +334,24 @@ impl Drop for Grant {
         if self.bytes == 0 && self.client_hold.is_none() {
             return;
         }
-        self.release_by_client();
         let mut state = self.budget.0.lock();
+        state.end_hold(&mut self.client_hold);
         state.add(-self.bytes);
         self.budget.serve_waiting(&mut state);
     }
 }
 
-struct Granted<T> {
-    text: T,
-    _grant: Grant,
+/// Returns a text as [`Bytes`] that keep a guard until the connection has written them.
+pub(crate) fn attach(text: impl AsRef<[u8]> + Send + 'static, guard: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(Guarded { text, _guard: guard })
 }
 
-impl<T: AsRef<[u8]>> AsRef<[u8]> for Granted<T> {
+struct Guarded<T, G> {
+    text: T,
+    _guard: G,
+}
+
+impl<T: AsRef<[u8]>, G> AsRef<[u8]> for Guarded<T, G> {
     fn as_ref(&self) -> &[u8] {
         self.text.as_ref()
     }
@@ -467,7 +463,7 @@ impl Memory {
         // Only HTTP/2 has both pings and bodies.
         let window_bytes = if connection.pinged_since().is_some() { memory.shares().stream_window() } else { 0 };
         let buffered_bytes = u64::from(window_bytes).min(body_bytes as u64);
-        let must_wait = || budget.0.lock().covered(signed(bytes)).is_none();
+        let must_wait = || budget.try_take(bytes, true).is_none();
         if buffered_bytes > 0 && buffered_bytes > memory.available_to_streams() && must_wait() {
             return Err(self.account.refuse());
         }

@@ -11,8 +11,9 @@ use std::{
 };
 
 use hyper::rt::{Sleep, Timer};
-use parking_lot::Mutex;
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
+
+use crate::sync::Mutex;
 
 /// Number of ticks in the limit.
 const TICKS_PER_LIMIT: u32 = 10;

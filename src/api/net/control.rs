@@ -23,7 +23,37 @@ struct Activity {
     traffic_bytes: AtomicU64,
     pinged_since: OnceLock<Instant>,
     is_blocked: AtomicBool,
+    /// Memory for which a budget has closed the connection, in bytes.
+    reclaimed_bytes: AtomicU64,
     memory: Option<ConnectionMemory>,
+}
+
+/// A request or a response that counts in the memory of its connection until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Transfer {
+    activity: Arc<Activity>,
+    bytes: u64,
+}
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        self.activity.memory.iter().for_each(|memory| memory.transfers.shrink(self.bytes));
+    }
+}
+
+/// Events that count as unread by their connection until this is dropped.
+#[derive(Debug)]
+pub(crate) struct UnreadEvents {
+    activity: Arc<Activity>,
+    bytes: u64,
+}
+
+impl Drop for UnreadEvents {
+    fn drop(&mut self) {
+        if let Some(memory) = &self.activity.memory {
+            memory.unread_event_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        }
+    }
 }
 
 impl ConnectionControl {
@@ -48,6 +78,24 @@ impl ConnectionControl {
 
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.memory().map_or(0, ConnectionMemory::bytes)
+    }
+
+    /// Counts a request or a response in the memory of the connection, if a member counts that memory.
+    pub(crate) fn begin_transfer(&self, bytes: u64) -> Option<Transfer> {
+        self.memory()?.transfers.grow(bytes);
+        Some(Transfer { activity: Arc::clone(&self.activity), bytes })
+    }
+
+    pub(crate) fn has_transfer(&self) -> bool {
+        self.memory().is_some_and(|memory| memory.transfers.bytes() > 0)
+    }
+
+    /// Records events that are on their way to the client.
+    pub(crate) fn note_unread_events(&self, bytes: u64) -> UnreadEvents {
+        if let Some(memory) = self.memory() {
+            memory.unread_event_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+        UnreadEvents { activity: Arc::clone(&self.activity), bytes }
     }
 
     /// Counts a read buffer that has grown by `bytes` in total.
@@ -103,6 +151,16 @@ impl ConnectionControl {
     pub(crate) fn close_now(&self) {
         self.at_once.cancel();
         self.after_requests.cancel();
+    }
+
+    /// Closes the connection at once, because other requests need memory that it holds.
+    pub(crate) fn reclaim(&self, bytes: u64) {
+        self.activity.reclaimed_bytes.store(bytes, Ordering::Relaxed);
+        self.close_now();
+    }
+
+    pub(crate) fn reclaimed_bytes(&self) -> u64 {
+        self.activity.reclaimed_bytes.load(Ordering::Relaxed)
     }
 
     /// Resolves when the connection must close, at once or after its current requests.

@@ -16,12 +16,12 @@ use bytes::{Buf as _, Bytes};
 use futures_util::{TryStreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use hyper::header::{CONNECTION, HeaderValue};
-use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio_util::task::TaskTracker;
 
-use super::control::ConnectionControl;
+use super::{control::ConnectionControl, panics::contain};
+use crate::sync::Mutex;
 
 /// Passes a body from a handler to the socket of its connection.
 #[derive(Clone, Debug, Default)]
@@ -51,6 +51,7 @@ pub(crate) struct Detachable<S> {
     pub(crate) slot: BodySlot,
     pub(crate) control: ConnectionControl,
     pub(crate) tasks: TaskTracker,
+    pub(crate) panics: IntCounter,
 }
 
 impl<S: Unpin> Detachable<S> {
@@ -96,14 +97,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> AsyncWrite for Detachab
             && let Some(mut socket) = self.socket.take()
         {
             let control = self.control.clone();
-            self.tasks.spawn(async move {
+            self.tasks.spawn(contain(&self.panics, async move {
                 tokio::select! {
                     result = send(&mut socket, &mut body) => if let Err(error) = result {
                         tracing::debug!(%error, "stream ended with an error");
                     },
                     () = control.closed() => {}
                 }
-            });
+            }));
         }
         Poll::Ready(self.socket().map(drop))
     }

@@ -3,7 +3,10 @@
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
-    os::{fd::AsFd, unix},
+    os::{
+        fd::{AsFd, AsRawFd as _},
+        unix,
+    },
     sync::Arc,
     time::Duration,
 };
@@ -103,8 +106,8 @@ impl Acceptor {
         }
     }
 
-    /// Accepts a connection and returns it with the client's address. Clients of a Unix socket have no address; they
-    /// count as local.
+    /// Accepts a connection and returns it with the client's address. Clients of a Unix socket have no address. They
+    /// count as local, and the number of their descriptor serves as the port, which tells connections apart.
     pub(crate) async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         match self {
             Acceptor::Tcp(socket) => {
@@ -115,7 +118,8 @@ impl Acceptor {
             }
             Acceptor::Unix(socket) => {
                 let (stream, _) = socket.accept().await?;
-                Ok((Either::Right(stream), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))))
+                let port = stream.as_raw_fd() as u16;
+                Ok((Either::Right(stream), SocketAddr::from((Ipv4Addr::LOCALHOST, port))))
             }
         }
     }
@@ -172,4 +176,20 @@ pub(crate) async fn next(listener: &Acceptor) -> (Stream, SocketAddr) {
 fn is_client_disconnect(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_clients_of_a_unix_socket_are_local_and_differ() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("socket");
+        let acceptor = Acceptor::new(ListenSocket::Unix(unix::net::UnixListener::bind(&path).unwrap())).unwrap();
+        let _clients = [(); 2].map(|()| unix::net::UnixStream::connect(&path).unwrap());
+        let ((_first, first), (_second, second)) = (next(&acceptor).await, next(&acceptor).await);
+        assert!(first != second && first.ip().is_loopback() && second.ip().is_loopback());
+    }
 }

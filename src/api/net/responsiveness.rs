@@ -9,8 +9,9 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::sleep};
+
+use crate::sync::Mutex;
 
 /// The timer sleeps for the resolution of the runtime's timers.
 const SLEEP: Duration = Duration::from_millis(1);

@@ -20,9 +20,11 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use slab::Slab;
 use tokio::task::{coop::unconstrained, yield_now};
+
+use super::control::ConnectionControl;
+use crate::sync::Mutex;
 
 /// Maximum number of streams that are polled before the thread serves its other connections.
 const POLLS_PER_YIELD_MAX: usize = 64;
@@ -88,9 +90,14 @@ pub(crate) struct StreamTasks {
     streams: Slab<(BoxFuture<'static, ()>, Arc<StreamWaker>)>,
     /// Keys of the streams that the current round has not polled yet.
     round: VecDeque<usize>,
+    connection: ConnectionControl,
 }
 
 impl StreamTasks {
+    pub(crate) fn new(connection: ConnectionControl) -> StreamTasks {
+        StreamTasks { executor: StreamExecutor::default(), streams: Slab::new(), round: VecDeque::new(), connection }
+    }
+
     pub(crate) fn executor(&self) -> StreamExecutor {
         self.executor.clone()
     }
@@ -135,6 +142,7 @@ impl StreamTasks {
             let key = self.streams.vacant_key();
             let waker = StreamWaker { key, is_scheduled: AtomicBool::new(true), executor: self.executor.clone() };
             self.round.push_back(self.streams.insert((stream, Arc::new(waker))));
+            self.connection.memory().inspect(|memory| memory.note_open_streams(self.streams.len() as u64));
         }
     }
 

@@ -13,7 +13,6 @@ mod source_address;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use prometheus::IntGaugeVec;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -35,6 +34,7 @@ use crate::{
     config::{TlsFiles, TlsPolicy},
     member::spawn_blocking,
     metrics::Metrics,
+    sync::Mutex,
 };
 
 /// Longest time for a handshake. etcd had no limit, so clients could block it (GHSA-6vch-q96h-7gc3).

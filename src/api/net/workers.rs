@@ -10,7 +10,6 @@
 use std::{
     io,
     num::NonZero,
-    panic::{RefUnwindSafe, UnwindSafe},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -33,10 +32,6 @@ pub struct Workers {
     runtimes: Vec<Runtime>,
     pool: WorkerPool,
 }
-
-// Released versions of this type have both traits.
-impl UnwindSafe for Workers {}
-impl RefUnwindSafe for Workers {}
 
 /// The worker threads that connections are assigned to. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -138,11 +133,8 @@ impl WorkerPool {
     /// Assigns a connection to the thread with the fewest connections. The connection counts until the returned guard
     /// is dropped.
     pub(crate) fn assign(&self) -> (Assignment, &Worker) {
-        let worker = self
-            .workers
-            .iter()
-            .min_by_key(|worker| worker.connections.load(Ordering::Relaxed))
-            .expect("there is one thread at least");
+        let least_busy = self.workers.iter().min_by_key(|worker| worker.connections.load(Ordering::Relaxed));
+        let worker = least_busy.unwrap_or(&self.workers[0]);
         worker.connections.fetch_add(1, Ordering::Relaxed);
         let (connections, responsiveness) = (Arc::clone(&worker.connections), Arc::clone(&worker.responsiveness));
         (Assignment { connections, responsiveness }, worker)

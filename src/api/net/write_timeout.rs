@@ -22,7 +22,7 @@ use tokio::{
     time::{Instant, Sleep},
 };
 
-use super::{control::ConnectionControl, reset::Reset};
+use super::{control::ConnectionControl, reset::Reset, reset_counter::ResetCounter};
 use crate::memory::costs::READ_BUFFER_BYTES;
 
 /// A flag that is set if a connection failed because its client did not read. Shared with the requests on the
@@ -49,7 +49,11 @@ pub(crate) struct WriteTimeout<C: Reset> {
     read_at: Option<Instant>,
     /// Maximum size of one read, in bytes.
     pub(crate) read_bytes_max: Option<usize>,
+    /// Maximum number of open streams, if the client chooses HTTP/2.
+    pub(crate) http2_streams_max: u32,
     has_written: bool,
+    /// `None` unless the output is HTTP/2.
+    resets: Option<Box<ResetCounter>>,
 }
 
 impl<C: Reset> WriteTimeout<C> {
@@ -68,7 +72,9 @@ impl<C: Reset> WriteTimeout<C> {
             timer: None,
             read_at: None,
             read_bytes_max: None,
+            http2_streams_max: 0,
             has_written: false,
+            resets: None,
         }
     }
 
@@ -79,10 +85,20 @@ impl<C: Reset> WriteTimeout<C> {
         }
     }
 
-    fn count(&mut self, written: &Poll<io::Result<usize>>) {
-        if let Poll::Ready(Ok(bytes)) = written {
-            self.has_written = true;
-            self.control.add_traffic(*bytes);
+    /// Counts the written part of `slices`.
+    fn count(&mut self, slices: &[IoSlice<'_>], written: &Poll<io::Result<usize>>) {
+        let Poll::Ready(Ok(mut bytes)) = *written else { return };
+        self.control.add_traffic(bytes);
+        // HTTP/2 begins with the length of a short frame, and HTTP/1 with a letter.
+        if !self.has_written && slices.iter().find_map(|slice| slice.first()) == Some(&0) {
+            self.resets = Some(Box::new(ResetCounter::new(self.http2_streams_max)));
+        }
+        self.has_written = true;
+        let (Some(resets), Some(memory)) = (&mut self.resets, self.control.memory()) else { return };
+        for slice in slices {
+            let written = &slice[..bytes.min(slice.len())];
+            bytes -= written.len();
+            resets.observe(written).inspect(|count| memory.note_reset_streams(*count));
         }
     }
 
@@ -141,7 +157,7 @@ impl<C: AsyncRead + Reset + Unpin> AsyncRead for WriteTimeout<C> {
 impl<C: AsyncWrite + Reset + Unpin> AsyncWrite for WriteTimeout<C> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let outcome = Pin::new(&mut self.connection).poll_write(context, bytes);
-        self.count(&outcome);
+        self.count(&[IoSlice::new(bytes)], &outcome);
         self.check_timeout(context, outcome)
     }
 
@@ -151,7 +167,7 @@ impl<C: AsyncWrite + Reset + Unpin> AsyncWrite for WriteTimeout<C> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let outcome = Pin::new(&mut self.connection).poll_write_vectored(context, slices);
-        self.count(&outcome);
+        self.count(slices, &outcome);
         self.check_timeout(context, outcome)
     }
 
@@ -216,7 +232,7 @@ mod tests {
             let (is_reset, control) = (Arc::new(AtomicBool::new(false)), ConnectionControl::default());
             let socket = Resettable(Arc::clone(&is_reset));
             let mut connection = WriteTimeout::new(socket, STALL_MAX, Stalled::default(), control.clone());
-            connection.count(&Poll::Ready(Ok(1)));
+            connection.count(&[], &Poll::Ready(Ok(1)));
             if is_pinged {
                 control.expect_pongs();
             }

@@ -35,7 +35,7 @@ use hyper::{StatusCode, header::HeaderValue};
 
 use self::observer::Observer;
 use super::{
-    codec::{reply, write},
+    codec::{compression::SkipsQueue, reply, write},
     connection::{exchange::Exchange, state::Api},
     telemetry::meter::Meter,
 };
@@ -79,7 +79,7 @@ pub(crate) fn document_route(api: &Arc<Api>) -> Router {
     Router::new().route(path, counted(api, path, get(document))).with_state(Arc::clone(api))
 }
 
-/// Refuses methods other than GET and HEAD, and counts requests under `path`.
+/// Refuses methods other than GET and HEAD, counts requests under `path`, and lets them skip the queue for memory.
 fn counted(api: &Arc<Api>, path: &'static str, endpoint: MethodRouter<Arc<Api>>) -> MethodRouter<Arc<Api>> {
     let refuse = async || reply::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     let meter = Arc::new(Meter::new(path, &api.metrics));
@@ -92,7 +92,8 @@ async fn count(
     request: Request,
     next: Next,
 ) -> Response {
-    let response = next.run(request).await;
+    let mut response = next.run(request).await;
+    response.extensions_mut().insert(SkipsQueue);
     meter.record(&arrival, response.status());
     response
 }

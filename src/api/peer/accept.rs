@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::Router;
 use hyper::{server::conn::http2, service::service_fn};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, join, split},
     sync::Semaphore,
@@ -19,7 +19,10 @@ use super::{
     routes::{self, Handlers, Identified},
 };
 use crate::{
-    api::net::listener::{Acceptor, Accepts, Stream, next, speaks_tls},
+    api::net::{
+        listener::{Acceptor, Accepts, Stream, next, speaks_tls},
+        panics::{ContainingExecutor, contain},
+    },
     config::Config,
     task,
 };
@@ -54,12 +57,12 @@ impl PeerListener {
         while let Ok(permit) = Arc::clone(&self.connections).acquire_owned().await {
             let (stream, address) = next(&socket).await;
             let (listener, accepts) = (Arc::clone(&self), accepts.clone());
-            task::spawn(async move {
+            task::spawn(contain(&self.handlers.panics, async move {
                 if let Err(error) = listener.handshake(stream, address, accepts).await {
                     tracing::debug!(%address, %error, "connection of a peer ended with an error");
                 }
                 drop(permit);
-            });
+            }));
         }
     }
 
@@ -105,7 +108,7 @@ impl PeerListener {
             request.extensions_mut().insert(identified.clone());
             self.routes.clone().oneshot(request)
         });
-        http2::Builder::new(TokioExecutor::new())
+        http2::Builder::new(ContainingExecutor(self.handlers.panics.clone()))
             .timer(TokioTimer::new())
             .max_concurrent_streams(CALLS_MAX)
             // Each heartbeat that times out resets its stream. The default limits would close the connection.

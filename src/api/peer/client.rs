@@ -10,7 +10,6 @@ use futures_util::{
 };
 use hyper::{Response, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 use prost::Message;
 use tokio::runtime::Handle;
 use tonic::{
@@ -38,6 +37,7 @@ use crate::{
         peerpb as pb,
         privatepb::{EntrySample, PastRequest, PastResponse},
     },
+    sync::Mutex,
 };
 
 /// Time limit for the response to a ping, in election timeouts.

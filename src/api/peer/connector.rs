@@ -3,13 +3,13 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     client::{Dial, Socket},
     members::Members,
+    sync::Mutex,
 };
 
 /// Minimum time between two attempts to open a connection. Calls fail at once in between.

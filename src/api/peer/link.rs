@@ -15,7 +15,6 @@ use futures_util::{
     SinkExt as _, StreamExt as _,
     stream::{self, BoxStream},
 };
-use parking_lot::Mutex;
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -34,6 +33,7 @@ use crate::{
     consensus::{HintedResponse, PeerError},
     members::Members,
     proto::peerpb as pb,
+    sync::Mutex,
     task,
 };
 

@@ -6,7 +6,6 @@ use futures_util::{
     FutureExt as _,
     future::{BoxFuture, Shared},
 };
-use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     time::{Instant, sleep},
@@ -21,6 +20,7 @@ use crate::{
     client::Dial,
     consensus::{PeerCall, PeerError},
     members::Members,
+    sync::Mutex,
 };
 
 /// Time for which a member that has not accepted frames gets gRPC, in election timeouts.

@@ -16,7 +16,6 @@ use axum::{
 };
 use futures_util::StreamExt as _;
 use http_body_util::BodyExt as _;
-use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec};
 use prost::Message;
 use tokio::{sync::Notify, time::Instant};
@@ -34,6 +33,7 @@ use crate::{
         profile::Profile,
     },
     service::PeerService,
+    sync::Mutex,
 };
 
 /// Maximum size of a message with log entries, in bytes. It allows the highest value of `--max-request-bytes`, because
@@ -52,6 +52,7 @@ pub(super) struct Handlers {
     /// The profile of a member whose files are closed, and the time of its creation.
     pub(super) closed: Mutex<Option<(Profile, Instant)>>,
     pub(super) members: Arc<Members>,
+    pub(super) panics: IntCounter,
     received_bytes: IntCounterVec,
     /// Bytes of large messages that have arrived, by [`Sender::id`].
     transferred_bytes: Mutex<HashMap<u64, u64>>,
@@ -66,6 +67,7 @@ impl Handlers {
             claim: Mutex::default(),
             closed: Mutex::default(),
             members,
+            panics: metrics.front_end_panics.clone(),
             received_bytes,
             transferred_bytes: Mutex::default(),
         }

@@ -9,7 +9,10 @@ use axum::{body::Body, extract::Request, http::request::Parts, response::Respons
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body::Body as _;
-use hyper::{HeaderMap, StatusCode, Version, header::EXPECT};
+use hyper::{
+    HeaderMap, StatusCode, Version,
+    header::{EXPECT, HeaderName},
+};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -19,7 +22,7 @@ use super::{
 };
 use crate::{
     api::{
-        codec::{compression::Reserved, reply::add_advice},
+        codec::{compression::Reserved, headers::set_text, reply::add_advice},
         connection::{
             connections::{self, Connection},
             exchange::Exchange,
@@ -47,6 +50,10 @@ pub(crate) const WARNING_HEADER: &str = "revgate-warning";
 
 /// Maximum number of headers of a call. Many small ones take much more memory than their size.
 const HEADERS_MAX: usize = 256;
+
+/// The handler of a request of this size panics.
+#[cfg(test)]
+pub(crate) const PANICKING_REQUEST_BYTES: usize = 100_003;
 
 /// The pending result of a step that borrows its call.
 pub(crate) type Step<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
@@ -105,10 +112,9 @@ pub(crate) fn serve(
             Err(error) => (fail(&call, &error), Some(error)),
         };
         let level = call.api().services.core.members.feature_level();
-        if held_level.is_some_and(|held| held < level)
-            && let Ok(warning) = format!("the feature level has risen to {level}: {NO_WAY_BACK}").try_into()
-        {
-            response.headers_mut().insert(WARNING_HEADER, warning);
+        if held_level.is_some_and(|held| held < level) {
+            let warning = format!("the feature level has risen to {level}: {NO_WAY_BACK}");
+            set_text(response.headers_mut(), HeaderName::from_static(WARNING_HEADER), &warning);
         }
         if let Some(error @ ApiError::TooManyRequests) = &error {
             add_advice(response.headers_mut(), call.advice(error));
@@ -232,6 +238,8 @@ impl Call {
     /// Accepts a complete request, unless the member shuts down. Only such a request delays a shutdown: a slow upload
     /// must not.
     pub(crate) fn request_received(&mut self, bytes: usize) -> Result<(), ApiError> {
+        #[cfg(test)]
+        assert_ne!(bytes, PANICKING_REQUEST_BYTES, "a test has asked for this panic");
         self.record.body_received(bytes);
         self.accept()
     }

@@ -40,6 +40,12 @@ impl Lag {
         self.asked.get_or_insert((now, sample.delay_after(earlier, now).min(now.saturating_duration_since(taken_at))));
     }
 
+    /// Like [`Lag::ask`], after a wait for memory, which then counts for the client.
+    pub(super) fn ask_again(&mut self, now: Instant, sample: Sample) {
+        self.asked = None;
+        self.ask(now, sample);
+    }
+
     /// Records a delivery. `applied_at` is `None` for history.
     pub(super) fn take(&mut self, applied_at: Option<Instant>, now: Instant, sample: Sample) {
         if applied_at.is_none() && self.is_client_slow() {
@@ -121,6 +127,16 @@ mod tests {
         for waits in [[1, 0, 0], [5, 0, 0], [30, 20, 0], [500, 80, 100]] {
             assert_eq!([true, false].map(|is_live| Stream::new(101).blamed(waits, is_live)), [0, 0], "{waits:?}");
         }
+    }
+
+    #[test]
+    fn a_wait_for_the_memory_of_other_clients_is_not_the_members_delay() {
+        let mut stream = Stream::new(101);
+        let sample = |now| Sample { idle_count: 1, since: now };
+        stream.lag.ask(stream.now, sample(stream.now));
+        stream.now += Duration::from_secs(1);
+        stream.lag.ask_again(stream.now, sample(stream.now));
+        assert!(!stream.step([0, 0, 0], true));
     }
 
     #[test]

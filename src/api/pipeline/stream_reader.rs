@@ -7,7 +7,6 @@ use std::{mem::take, sync::Arc};
 
 use axum::http::request::Parts;
 use bytes::Buf as _;
-use parking_lot::Mutex;
 
 use super::stream::Decoded;
 use crate::{
@@ -23,6 +22,7 @@ use crate::{
     },
     error::ApiError,
     proto::etcdserverpb::{LeaseKeepAliveRequest, WatchProgressRequest, WatchRequest, watch_request::RequestUnion},
+    sync::Mutex,
 };
 
 /// Maximum number of warnings that wait for a response.

@@ -21,11 +21,11 @@ use crate::{
             stream_messages,
         },
         connection::state::Api,
+        net::panics::spawn_blocking,
         request::{options, writes},
         telemetry::meter::Meter,
     },
     error::ApiError,
-    member::spawn_blocking,
     service::{NameFilter, ResponseStream},
 };
 

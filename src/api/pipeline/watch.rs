@@ -33,6 +33,10 @@ use crate::{
     watch::{Delivery, WatchSpec},
 };
 
+/// The delivery of a change of this key panics.
+#[cfg(test)]
+pub(crate) const PANICKING_KEY: &str = "panic-in-a-watch";
+
 /// The client of a call, which can open watches after the call has ended.
 #[derive(Clone)]
 pub(crate) struct Watcher {
@@ -40,7 +44,7 @@ pub(crate) struct Watcher {
     pub(crate) caller: Caller,
     route: &'static str,
     requires_leader: bool,
-    uncounted_bytes_max: usize,
+    pub(crate) uncounted_bytes_max: usize,
 }
 
 impl Watcher {
@@ -153,13 +157,13 @@ impl<E: WatchEncoder> Watch<E> {
         if self.must_yield || self.unreserved_bytes().is_some() { None } else { self.session.try_delivery() }
     }
 
-    /// Returns the bytes that the encoder copies for the next delivery, if no memory is reserved for them yet.
+    /// Returns the size of the next delivery if this stream needs memory for it, and has reserved none yet. Streams share
+    /// the text of live events, but each reads its own history.
     fn unreserved_bytes(&self) -> Option<usize> {
         let (batch_bytes, is_live) = self.session.peek();
         let reserved_bytes = self.memory.as_ref().map_or(self.uncounted_bytes_max, |(_, bytes)| *bytes);
         // Near the limit, even a shared text waits for memory.
-        let is_shared = is_live && (batch_bytes <= reserved_bytes || !self.is_near_limit());
-        Some(E::copied_bytes(batch_bytes, is_shared)).filter(|bytes| *bytes > reserved_bytes)
+        (batch_bytes > reserved_bytes && (!is_live || self.is_near_limit())).then_some(batch_bytes)
     }
 
     fn is_near_limit(&self) -> bool {
@@ -175,11 +179,20 @@ impl<E: WatchEncoder> Watch<E> {
         let mut memory = account.take(bytes.saturating_mul(2)).await?;
         memory.hold_by_client(account);
         self.memory = Some((memory, bytes));
+        // Clients hold the memory that the stream has waited for, so a pause of the writes would not shorten the wait.
+        if let Some(lag) = &mut self.lag {
+            let now = Instant::now();
+            lag.ask_again(now, self.connection.responsiveness().sample(now));
+        }
         Ok(())
     }
 
     /// Encodes a delivery. A large one holds its memory until the client has read it.
     pub(crate) fn encode(&mut self, delivery: Delivery) -> Result<SharedText, ApiError> {
+        #[cfg(test)]
+        if let Delivery::Events { events, .. } = &delivery {
+            assert!(events.iter().all(|event| event.record.kv.key != PANICKING_KEY), "a test has asked for this panic");
+        }
         match &delivery {
             Delivery::Events { applied_at: Some(applied_at), events, .. } => {
                 self.note_live(*applied_at, events.memory_bytes())
@@ -190,8 +203,16 @@ impl<E: WatchEncoder> Watch<E> {
             _ => {}
         }
         let text = self.encoder.encode(&self.session, delivery)?;
+        let bytes = text.remaining();
         Ok(match self.memory.take() {
-            Some((memory, _)) => text.holding(memory),
+            Some((mut memory, _)) => {
+                memory.resize(bytes);
+                memory.hold_by_client(self.connection.account());
+                text.holding(memory)
+            }
+            None if bytes > self.uncounted_bytes_max => {
+                text.holding(self.connection.control().note_unread_events(bytes as u64))
+            }
             None => text,
         })
     }
@@ -232,6 +253,7 @@ impl<E: WatchEncoder> Watch<E> {
         let (mut last, mut earlier) = (self.encode(delivery)?, Vec::new());
         while E::SHARES_FRAMES
             && earlier.len() + last.remaining() < self.uncounted_bytes_max
+            && (1..=self.uncounted_bytes_max).contains(&self.session.peek().0)
             && let Some(delivery) = self.try_next()
         {
             earlier.put(std::mem::replace(&mut last, self.encode(delivery)?));

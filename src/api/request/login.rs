@@ -11,13 +11,13 @@ use aws_lc_rs::{
 };
 use base64_simd::STANDARD;
 use hyper::header::{AUTHORIZATION, HeaderMap};
-use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use crate::{
     error::ApiError,
     proto::etcdserverpb::AuthenticateRequest,
     service::{AuthService, Caller},
+    sync::Mutex,
 };
 
 /// Maximum number of stored tokens. When it is reached, all tokens are removed.

@@ -29,6 +29,7 @@ use crate::api::{
         connection_memory::{ConnectionMemory, Protocol},
         detach::Detachable,
         listener::{Acceptor, Accepts, Detached, Serves, attach, detach, next, speaks_tls},
+        panics::contain,
         reset::Reset,
         stream_tasks::StreamTasks,
         workers::WorkerPool,
@@ -109,10 +110,8 @@ pub(crate) async fn accept(
         let routes = routes[worker.index].clone();
         let connections = Arc::clone(&connections.open);
         let admission = Admission { connections, _permit: permit, assignment, peer, serves };
-        api.tasks.spawn_on(
-            handshake(stream, accepts.clone(), (Arc::clone(&api), routes), admission, memory),
-            &worker.handle,
-        );
+        let serving = handshake(stream, accepts.clone(), (Arc::clone(&api), routes), admission, memory);
+        api.tasks.spawn_on(contain(&api.metrics.front_end_panics, serving), &worker.handle);
     }
 }
 
@@ -190,13 +189,15 @@ async fn serve(
     let mut socket = WriteTimeout::new(stream, api.stall_timeout, stalled, control.clone());
     let shares = api.services.core.memory().shares();
     socket.read_bytes_max = shares.is_scarce().then_some(SMALL_READ_BYTES);
+    socket.http2_streams_max = api.http2_streams_max;
     let stream = WriteCollector::new(Detachable {
         socket: Some(socket),
         slot: connection.body_slot().clone(),
         control,
         tasks: api.tasks.clone(),
+        panics: api.metrics.front_end_panics.clone(),
     });
-    let mut streams = StreamTasks::default();
+    let mut streams = StreamTasks::new(connection.control().clone());
     let mut builder = auto::Builder::new(streams.executor());
     builder
         .http1()

@@ -70,6 +70,13 @@ impl Socket {
         }
     }
 
+    /// Expects the connection to end without a close frame.
+    pub(super) async fn expect_cut(&mut self) {
+        while let Some(Ok(message)) = tokio::time::timeout(Duration::from_secs(60), self.0.next()).await.unwrap() {
+            assert!(!message.is_close());
+        }
+    }
+
     async fn message(&mut self) -> Message {
         tokio::time::timeout(Duration::from_secs(60), self.0.next()).await.unwrap().unwrap().unwrap()
     }

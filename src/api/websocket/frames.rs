@@ -80,7 +80,8 @@ pub(crate) fn frame_in_place(out: &mut Vec<u8>, start: usize) {
 fn head(text_bytes: usize) -> Head {
     let header = FrameHeader { opcode: OpCode::Data(Data::Text), ..FrameHeader::default() };
     let mut head = Cursor::new([0; UNMASKED_HEAD_BYTES_MAX]);
-    header.format(text_bytes as u64, &mut head).expect("the buffer is large enough for any header");
+    let formatted = header.format(text_bytes as u64, &mut head);
+    debug_assert!(formatted.is_ok(), "the buffer is large enough for any header");
     let head_bytes = head.position() as usize;
     head.set_position(0);
     head.take(head_bytes)

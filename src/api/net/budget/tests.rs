@@ -99,7 +99,7 @@ async fn holds_the_memory_of_a_response_until_it_is_written() {
     let client = account(&budget);
     let mut grant = client.take(MIB / 2).await.unwrap();
     grant.resize(MIB);
-    let answer = grant.attach(vec![b'x'; MIB]);
+    let answer = attach(vec![b'x'; MIB], grant);
     let part = answer.slice(..10);
     drop(answer);
     assert!(client.try_take(1).is_none());

@@ -9,12 +9,11 @@ use std::{ops::ControlFlow, time::Instant};
 use crate::{
     api::{
         codec::range_writer::{RangeWriter, ResponseSize},
-        net::budget::Memory,
+        net::{budget::Memory, panics::run_blocking},
         pipeline::call::Call,
         telemetry::record::CallRecord,
     },
     error::ApiError,
-    member::spawn_blocking,
     memory::{SMALL_BYTES_MAX, SOCKET_RESPONSE_BYTES_MAX, WHOLE_BYTES_MAX},
     metrics::RangeTimer,
     mvcc::RangeCursor,
@@ -278,11 +277,4 @@ impl RangeBody {
 /// Returns the size of a value as base64, with some space for its key and revisions.
 fn text_bytes(value_bytes: usize) -> usize {
     (value_bytes / 3 + 1).saturating_mul(4).saturating_add(PAIR_TEXT_BYTES)
-}
-
-/// Runs work on long ranges on the blocking thread pool, so that it does not delay other connections.
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
-) -> Result<T, ApiError> {
-    spawn_blocking(work).await.unwrap_or_else(|error| Err(ApiError::Internal(error.to_string())))
 }

@@ -11,11 +11,13 @@ use super::body::{EncodedResponse, PIECE_BYTES, RangeBody};
 use crate::{
     api::{
         codec::compression::{Encoder, Encoding},
-        net::budget::{Account, Grant},
+        net::{
+            budget::{Account, Grant},
+            panics::spawn_blocking,
+        },
         pipeline::{call::Call, stream::StreamKind},
     },
     error::ApiError,
-    member::spawn_blocking,
     service::{ClientKey, FairPermit, FairSemaphore, ResponseStream},
     task::Blocking,
 };
@@ -124,7 +126,9 @@ impl PieceWriter {
                 Some((encoder, _)) => encoder,
                 None => {
                     let encoder = Encoder::new(self.encoding).map_err(internal)?;
-                    &mut self.encoder.insert((encoder, memory.split(self.encoding.memory_bytes()))).0
+                    let mut state = memory.split(self.encoding.memory_bytes());
+                    state.hold_during_transfer(&self.account);
+                    &mut self.encoder.insert((encoder, state)).0
                 }
             };
             let encoded = encoder.encode(piece, rest.is_none()).map_err(internal)?;
@@ -181,16 +185,14 @@ impl RangePieces {
 
     /// Waits for a permit to write a batch, and for enough memory for the batch.
     async fn reserve(&self, bytes: usize) -> Result<(FairPermit, Grant), ApiError> {
-        loop {
-            let turn = self.turns.acquire(self.share).await;
-            if let Some(memory) = self.account.try_take(bytes) {
-                return Ok((turn, memory));
-            }
-            // Hold no memory while waiting for a permit: otherwise one client's responses could occupy all of the
-            // memory.
-            drop(turn);
-            drop(self.account.take(bytes).await?);
+        let turn = self.turns.acquire(self.share).await;
+        if let Some(memory) = self.account.try_take(bytes) {
+            return Ok((turn, memory));
         }
+        // The holder of a permit never waits for memory, so a permit comes soon.
+        drop(turn);
+        let memory = self.account.take(bytes).await?;
+        Ok((self.turns.acquire(self.share).await, memory))
     }
 
     /// Starts the next batch early if a permit and enough memory are free. Does not wait for them, because the client
