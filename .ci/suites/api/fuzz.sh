@@ -9,7 +9,7 @@ readonly SECONDS_EACH=${FUZZ_SECONDS:-60}
 readonly INPUT_BYTES_MAX=4096
 # An input that takes longer counts as a hang.
 readonly INPUT_SECONDS_MAX=25
-readonly TARGETS=${FUZZ_TARGETS:-json stream headers frames entry socket kubernetes}
+readonly TARGETS=${FUZZ_TARGETS:-json stream headers frames entry socket request kubernetes}
 
 dir=$(short_or_long "$WORK" "$OUTPUT_DIR/fuzz")
 # The corpora start with the example requests of the OpenAPI document.
@@ -18,7 +18,7 @@ import json
 import pathlib
 import sys
 root = pathlib.Path(sys.argv[1])
-for target in ("json", "stream", "headers", "frames", "entry", "socket", "kubernetes"):
+for target in ("json", "stream", "headers", "frames", "entry", "socket", "request", "kubernetes"):
     (root / target).mkdir(parents=True, exist_ok=True)
 for index, text in enumerate(json.load(open("openapi/operations.json")).values()):
     body = json.dumps(text["request"]).encode()
@@ -29,6 +29,31 @@ cancel = b'{"cancel_request":{"watch_id":7}}'
 (root / "socket" / "messages").write_bytes(b"\0" + watch + b"\xff" + cancel + b'\xff{"progress_request":{}}')
 (root / "socket" / "renewals").write_bytes(b'\2{"ID":"7"}{"ID":8}')
 (root / "socket" / "raw").write_bytes(b"\4\x81" + bytes([0x80 | len(cancel)]) + bytes(4) + cancel)
+requests = [
+    "GET /kv/app/café\nif-none-match:W/\"1\"\naccept-encoding:gzip;q=0.5, zstd\nrange:bytes=0-1",
+    "GET /kv/app/?limit=1&as=keys&match=**/*.yaml&stale\naccept:text/plain\ncookie:a=b; token=c",
+    "GET /kv/app/?watch&initial&since=1\naccept:text/event-stream\nlast-event-id:1\norigin:http://localhost",
+    "GET /kv/app/a?history&at=-1h&decode\nauthorization:Basic YTpi\nprefer:handling=strict",
+    "GET /kv/app/?watch\nconnection:upgrade\nupgrade:websocket\nsec-websocket-version:13\nsec-websocket-key:a\nsec-websocket-protocol:bearer, a",
+    "PUT /kv/app/b?ttl=1m\nif-match:\"1\"\ncontent-digest:sha-256=:YQ==:\n\nvalue",
+    "PUT /kv/app/a\ncontent-type:text/plain\n\nvalue",
+    "PUT /lock/a?ttl=1&claim=0123456789abcdef\n\nholder",
+    "POST /kv\ncontent-type:application/json\n\n" + json.dumps({"do": [{"put": "app/c", "value": "v"}]}),
+    "DELETE /kv/app/?recursive",
+    "OPTIONS /quota/app/\norigin:http://example.test\naccess-control-request-method:PUT",
+    "POST //v3/kv/range?require_leader=true\n\n{}",
+    "POST /v3beta/kv/%70ut\ngrpc-timeout:1S\ntraceparent:00-1-2-01\n\n" + json.dumps({"key": "YQ==", "other": 1}),
+    "POST /etcdserverpb.KV/Range\ncontent-type:application/grpc\ntoken:a.1\n\n\0\0\0\0\3\n\1a",
+    "HEAD /console/../readyz?verbose&exclude=a\nhost:localhost:2379",
+    "GET /\nx-forwarded-prefix:/a\nx-forwarded-proto:https",
+    "GET /debug/usage?prefix=app/&limit=1",
+    "GET /revision?at=2027-01-01T00:00:00Z",
+]
+# The first byte selects HTTP/1.1, HTTP/2, or the listener for metrics.
+for index, text in enumerate(requests):
+    for how in (0, 2, 4):
+        (root / "request" / f"seed-{index}-{how}").write_bytes(bytes([how]) + text.encode())
+(root / "request" / "raw").write_bytes(b"\3PUT /kv/a HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n")
 (root / "headers" / "token").write_bytes(b"Bearer abc.5\n100m\ntoken=abc.5\nBearer, abc.5\nabc.5")
 (root / "headers" / "jwt").write_bytes(b"eyJhbGciOiJIUzI1NiJ9.eyJ1c2VybmFtZSI6ImEifQ.c2ln\n5S")
 def field(number, content):
@@ -48,7 +73,7 @@ for version, kind in [(b"v1", b"Pod"), (b"v1", b"Secret"), (b"apps/v1", b"Contro
 PY
 
 if [ -z "${REVGATE_CI_LONG:-}" ]; then
-    REVGATE_FUZZ_CORPORA="$dir/corpus" run_cargo_tests 2 .ci/cargo test --locked --lib server::tests::fuzz:: -- --ignored
+    REVGATE_FUZZ_CORPORA="$dir/corpus" run_cargo_tests 3 .ci/cargo test --locked --lib server::tests::fuzz:: -- --ignored
     finish
     exit
 fi
@@ -65,7 +90,7 @@ RUSTC_BOOTSTRAP=1 RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-s
 fuzz() {
     local target=$1
     # 1 GiB of memory is many times what a target needs.
-    (cd "$dir" && "$CARGO_TARGET_DIR/$triple/release/$target" "corpus/$target" -max_total_time="$SECONDS_EACH" \
+    (cd "$dir" && isolated "$CARGO_TARGET_DIR/$triple/release/$target" "corpus/$target" -max_total_time="$SECONDS_EACH" \
         -max_len="$INPUT_BYTES_MAX" -timeout="$INPUT_SECONDS_MAX" -rss_limit_mb=1024 -print_final_stats=1 \
         -artifact_prefix="$dir/$target-" -seed="${FUZZ_SEED:-1}" -verbosity=1) >"$WORK/$target.log" 2>&1 || {
         tail -n 40 "$WORK/$target.log"

@@ -2,7 +2,14 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::{env, fs, path::Path};
+use std::{
+    env, fs, panic,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use proptest::{
     collection::vec,
@@ -11,11 +18,14 @@ use proptest::{
 };
 
 use super::{Server, config, temp_dir};
-use crate::{api::fuzz, kubernetes::fuzz::kubernetes_object};
+use crate::{
+    api::{front_end_panics, fuzz},
+    kubernetes::fuzz::kubernetes_object,
+};
 
 /// Texts at which parsers change their state, or reach a limit.
-const TOKENS: [&str; 14] =
-    ["\"", "\\", "\\ud800", "{", "}", "[", "]", ",", "\n", "null", "-", "1e400", "18446744073709551616", "="];
+const TOKENS: [&str; 15] =
+    ["\"", "\\", "\\ud800", "{", "}", "[", "]", ",", "\n", "null", "-", "1e400", "18446744073709551616", "=", "é"];
 
 /// Calls `target` with inputs of its corpus, in which up to three parts are replaced.
 fn mutate(name: &str, cases: u32, target: impl Fn(&[u8])) {
@@ -59,4 +69,22 @@ fn sockets_respond_with_valid_frames_and_close() {
     let (dir, runtime) = (temp_dir(), tokio::runtime::Runtime::new().unwrap());
     let server = runtime.block_on(Server::start(config(dir.path()))).unwrap();
     mutate("socket", 1_000, |input| fuzz::socket(server.addresses()[0], input));
+}
+
+#[test]
+#[ignore = "needs the corpora: .ci/run fuzz"]
+fn no_request_causes_a_panic() {
+    let (dir, runtime) = (temp_dir(), tokio::runtime::Runtime::new().unwrap());
+    let server = runtime.block_on(Server::start(config(dir.path()))).unwrap();
+    // The runtime hides the panic of a connection's task.
+    let (has_panicked, print) = (Arc::new(AtomicBool::new(false)), panic::take_hook());
+    let flag = Arc::clone(&has_panicked);
+    panic::set_hook(Box::new(move |panic| {
+        flag.fetch_or(front_end_panics().is_some(), Ordering::SeqCst);
+        print(panic);
+    }));
+    mutate("request", 5_000, |input| {
+        fuzz::request([server.addresses()[0]; 2], input);
+        assert!(!has_panicked.swap(false, Ordering::SeqCst));
+    });
 }

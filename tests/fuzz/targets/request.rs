@@ -1,0 +1,7 @@
+//! Sends raw requests to a running member.
+
+#![no_main]
+
+mod member;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::api::fuzz::request(member::MEMBER.addresses, data));
