@@ -15,7 +15,7 @@ use prometheus::IntGauge;
 use super::{
     BucketWrite, Callback, LogPosition, MvccError, Replacement, StoreOptions,
     commit_queue::{CommitQueue, CompactionRequest, PendingWrites},
-    compaction::debt::CompactionDebt,
+    compaction_debt::CompactionDebt,
 };
 use crate::{
     memory::MemoryAccount,

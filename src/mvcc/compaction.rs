@@ -10,8 +10,6 @@
 //! that need the lock of the index run on the backend thread. Deletions run on a low-priority thread, which holds no
 //! such lock, unless the apply loop waits for them.
 
-pub(super) mod debt;
-
 use std::{
     mem,
     sync::{Arc, atomic::Ordering},

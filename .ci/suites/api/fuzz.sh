@@ -44,6 +44,8 @@ requests = [
     "POST //v3/kv/range?require_leader=true\n\n{}",
     "POST /v3beta/kv/%70ut\ngrpc-timeout:1S\ntraceparent:00-1-2-01\n\n" + json.dumps({"key": "YQ==", "other": 1}),
     "POST /etcdserverpb.KV/Range\ncontent-type:application/grpc\ntoken:a.1\n\n\0\0\0\0\3\n\1a",
+    "GET //health?serializable=true&exclude=NOSPACE",
+    "GET /v3/../kv?prefix=app/&key=motd&as=keys",
     "HEAD /console/../readyz?verbose&exclude=a\nhost:localhost:2379",
     "GET /\nx-forwarded-prefix:/a\nx-forwarded-proto:https",
     "GET /debug/usage?prefix=app/&limit=1",
@@ -54,6 +56,9 @@ for index, text in enumerate(requests):
     for how in (0, 2, 4):
         (root / "request" / f"seed-{index}-{how}").write_bytes(bytes([how]) + text.encode())
 (root / "request" / "raw").write_bytes(b"\3PUT /kv/a HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n")
+# Random changes of single bytes seldom make a character outside ASCII, or an escape.
+words = [word.encode() for word in ("é", "€", "\U0001f600", "//", "/../", "%2f", "%ff", "&", "**")]
+(root.parent / "words").write_text("".join('"' + "".join(f"\\x{byte:02x}" for byte in word) + '"\n' for word in words))
 (root / "headers" / "token").write_bytes(b"Bearer abc.5\n100m\ntoken=abc.5\nBearer, abc.5\nabc.5")
 (root / "headers" / "jwt").write_bytes(b"eyJhbGciOiJIUzI1NiJ9.eyJ1c2VybmFtZSI6ImEifQ.c2ln\n5S")
 def field(number, content):
@@ -91,7 +96,7 @@ fuzz() {
     local target=$1
     # 1 GiB of memory is many times what a target needs.
     (cd "$dir" && isolated "$CARGO_TARGET_DIR/$triple/release/$target" "corpus/$target" -max_total_time="$SECONDS_EACH" \
-        -max_len="$INPUT_BYTES_MAX" -timeout="$INPUT_SECONDS_MAX" -rss_limit_mb=1024 -print_final_stats=1 \
+        -dict=words -max_len="$INPUT_BYTES_MAX" -timeout="$INPUT_SECONDS_MAX" -rss_limit_mb=1024 -print_final_stats=1 \
         -artifact_prefix="$dir/$target-" -seed="${FUZZ_SEED:-1}" -verbosity=1) >"$WORK/$target.log" 2>&1 || {
         tail -n 40 "$WORK/$target.log"
         sed -n "s|.*Test unit written to |repeat: $CARGO_TARGET_DIR/$triple/release/$target |p" "$WORK/$target.log"

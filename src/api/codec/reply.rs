@@ -234,7 +234,7 @@ pub(crate) mod tests {
             (ApiError::AuthFailed, 3, 400, "etcdserver: authentication failed, invalid user ID or password"),
             (ApiError::AuthOldRevision, 3, 400, "etcdserver: revision of auth store is old"),
             (ApiError::PermissionDenied, 7, 403, "etcdserver: permission denied"),
-            (ApiError::Forbidden("you may not read".into()), 7, 403, "etcdserver: permission denied: you may not read"),
+            (ApiError::Forbidden("x".into()), 7, 403, "etcdserver: permission denied: x"),
             (ApiError::RootUserNotExist, 9, 400, "etcdserver: root user does not exist"),
             (ApiError::RootRoleNotExist, 9, 400, "etcdserver: root user does not have root role"),
             (ApiError::UserExists, 9, 400, "etcdserver: user name already exists"),

@@ -67,7 +67,9 @@ pub(super) fn parse(
     let line = |part: &str| text[..part.as_ptr().addr() - text.as_ptr().addr()].matches('\n').count() + 1;
     let invalid = |error: serde_json::Error| format!("line {}: {}: {EXPECTED}", error.line(), cause(&error));
     let mut entries: Vec<(KeyValue, &str)> = Vec::new();
-    let (mut counted, mut cut_line) = (0, None);
+    // The numbers of keys before the last summary, and before the last one that has ended a list.
+    let (mut counted, mut listed) = (0, 0);
+    let mut cut_line = None;
     for item in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
         let item = item.map_err(invalid)?;
         let is_array = item.get().starts_with('[');
@@ -82,8 +84,13 @@ pub(super) fn parse(
                 Record { count: Some(count), next, key: None, key64: None, value: None, value64: None, .. } => {
                     cut_line = next.map(|_| json);
                     let found = entries.len() - std::mem::replace(&mut counted, entries.len());
-                    if count != found {
-                        let advice = "if you have edited the file, remove this line";
+                    if cut_line.is_some() {
+                        continue;
+                    }
+                    // The last page of a list has the count of all its pages, unless the list has a pattern.
+                    let found_in_pages = entries.len() - std::mem::replace(&mut listed, entries.len());
+                    if count != found && count != found_in_pages {
+                        let advice = "export without a limit or, if you have edited the file, remove this line";
                         return Err(at_line(format!("the count is {count}, but {found} keys precede it: {advice}")));
                     }
                 }
@@ -225,6 +232,12 @@ mod tests {
         let first = page("a/1", r#","next":"?continue=x""#);
         assert!(keys(&first, true).is_err_and(|error| error.starts_with("line 2: another page follows")));
         assert_eq!(keys(&first, false), Ok(1));
-        assert_eq!(keys(&(first + &page("a/2", "")), true), Ok(2));
+        assert_eq!(keys(&(first.clone() + &page("a/2", "")), true), Ok(2));
+
+        // Without a pattern, each page has the count of the whole list.
+        let [first, last] = [first, page("a/2", "")].map(|page| page.replace(":1", ":2"));
+        assert!(keys(&first, true).is_err_and(|error| error.starts_with("line 2: another page follows")));
+        assert!(keys(&last, true).is_err_and(|error| error.contains("export without a limit")));
+        assert_eq!(keys(&(first + &last), true), Ok(2));
     }
 }
