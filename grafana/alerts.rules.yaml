@@ -98,15 +98,6 @@ groups:
           summary: Requests to revgate fail.
           description: "{{ $value | humanizePercentage }} of the requests to {{ $labels.instance }} fail with a server error."
           runbook_url: grafana/runbook.md#revgaterequestsfail
-      - alert: RevgateFrontEndPanicked
-        expr: |
-          increase(revgate_front_end_panics_total{job=~".*revgate.*"}[30m]) > 0
-        labels:
-          severity: warning
-        annotations:
-          summary: A request has hit a bug in revgate.
-          description: "{{ $labels.instance }} has ended a connection after a panic. Its other clients are not affected."
-          runbook_url: grafana/runbook.md#revgatefrontendpanicked
       - alert: RevgateRequestsFail
         expr: |
           instance:revgate_requests_failed:ratio_rate5m > 0.05
