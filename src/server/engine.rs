@@ -44,7 +44,7 @@ use crate::{
     member::Core,
     member::spawn_blocking,
     members::Members,
-    memory::{CATCH_UP_BYTES_MAX, WATCH_STREAM_BYTES_MAX},
+    memory::{CATCH_UP_BYTES_MAX, LIMIT_BYTES_MIN, WATCH_STREAM_BYTES_MAX},
     metrics::Metrics,
     mvcc::{IndexFile, LogPosition, ReclaimOptions, Store, StoreOptions},
     service::{BackgroundTasks, Services},
@@ -414,7 +414,10 @@ pub(super) fn open_files(
         metrics,
     )?;
     lessor.report_memory(store.memory());
-    store.memory().warn_if_too_small();
+    // Below the lowest limit, the store has warned before it loaded its keys.
+    if store.memory().shares().limit() >= LIMIT_BYTES_MIN {
+        store.memory().warn_if_too_small();
+    }
     if config.backup.is_some() {
         store.start_journal(store.memory().shares().journal())?;
     }
