@@ -203,9 +203,18 @@ impl MemoryAccount {
     pub(crate) fn available(&self, kind: Use) -> u64 {
         let (shares, share) = (self.shares(), kind.row().1);
         // Clients leave gaps in the heap that large blocks cannot use, so a large heap must not take all the rest.
-        let has_large_heap = self.anonymous.load(Relaxed) > shares.limit() / 3;
-        let kept = if share == Share::Clients && has_large_heap { shares.kept_for_large_blocks() } else { 0 };
+        let kept = if share == Share::Clients && self.has_large_heap() { shares.kept_for_large_blocks() } else { 0 };
         shares.bytes(share).saturating_sub(self.used_of(share)) + self.balance(shares).0.saturating_sub(kept)
+    }
+
+    fn has_large_heap(&self) -> bool {
+        self.anonymous.load(Relaxed) > self.limit.load(Relaxed) / 3
+    }
+
+    /// Like [`MemoryAccount::available_to_streams`], for transfers. They can make the heap large themselves.
+    pub(crate) fn available_to_transfers(&self) -> u64 {
+        let still_to_keep = if self.has_large_heap() { 0 } else { self.shares().kept_for_large_blocks() };
+        self.available_to_streams().saturating_sub(still_to_keep)
     }
 
     /// Like [`MemoryAccount::available`], for a use that lasts as long as a client wants.

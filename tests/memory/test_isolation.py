@@ -19,6 +19,7 @@ from slow_clients import KINDS, RANGE, SlowClients
 SEED, ROUNDS = int(os.environ.get("MEMORY_SEED", "1")), int(os.environ.get("MEMORY_ROUNDS", "1"))
 SLOW_CLIENTS = 80
 VALUE_BYTES = 1_000_000
+SLOW_USES = ("requests", "responses", "events", "transfers")
 
 
 class QuickClient:
@@ -74,21 +75,21 @@ class Isolation(Scenario):
         for number in range(40):
             member.request("PUT", f"/kv/folder/{number:02}", choice.randbytes(VALUE_BYTES // 10))
 
-        def longest_wait():
-            with contextlib.closing(QuickClient(member, socket_path, choice)) as quick:
-                return quick.longest_wait()
+        def watchers():
+            return member.metric("etcd_debugging_mvcc_watcher_total")
 
-        waits = {"alone": longest_wait()}
+        quick = self.enterContext(contextlib.closing(QuickClient(member, socket_path, choice)))
+        waits = {"alone": quick.longest_wait()}
         for kind in choice.sample(KINDS, len(KINDS)):
             with contextlib.closing(SlowClients(member.port, socket_path)) as slow:
                 for _ in range(SLOW_CLIENTS):
                     getattr(slow, kind)()
                 if kind.startswith("watch"):
-                    until(lambda: member.metric("etcd_debugging_mvcc_watcher_total") == SLOW_CLIENTS, "all watch")
+                    until(lambda: watchers() == 1 + SLOW_CLIENTS, "all clients watch")
                     member.request("PUT", "/kv/live", choice.randbytes(VALUE_BYTES))
-                waits[kind] = longest_wait()
+                waits[kind] = quick.longest_wait()
                 yield kind, slow.closed
-            member.wait_until_clients_have_left()
+            until(lambda: watchers() == 1 and not any(map(member.uses().get, SLOW_USES)), "the slow clients have left")
         figures = json.dumps({kind: round(1000 * seconds) for kind, seconds in sorted(waits.items())})
         print(f"longest waits in ms at {limit // MIB} MiB: {figures}")
         print(f"paced writes: {member.metric('revgate_watch_delayed_writes_total'):.0f}")

@@ -210,13 +210,12 @@ class Clients(Scenario):
             if refusal(member.put, f"long/{count:05}".ljust(60_000, "k")):
                 break
         self.assertTrue(member.alarms())
-        # The member updates this gauge four times a second.
-        until(lambda: member.metric("revgate_key_memory_limit_bytes") < share, "the share of the keys has shrunk")
         self.assertGreater(count * 60_000, share / 2)
         for number in range(count // 2):
             member.delete(f"long/{number:05}".ljust(60_000, "k"))
         member.compact(member.revision())
         until(lambda: member.put("new"), "the member accepts writes")
+        until(lambda: member.metric("revgate_key_memory_limit_bytes") == share, "the keys have their whole share")
 
     def test_sockets_fit_beside_the_heap_that_earlier_clients_have_left(self):
         member = self.member(128 * MIB).run()

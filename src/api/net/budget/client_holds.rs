@@ -137,7 +137,7 @@ impl ClientHolds {
 
 /// Returns true if the transfers, with `bytes` more, leave as much memory to other clients as they take.
 fn has_memory_for_transfer(account: &MemoryAccount, bytes: u64) -> bool {
-    let bytes_max = account.available_to_streams().saturating_sub(bytes).min(TRANSFERS_BYTES_MAX);
+    let bytes_max = account.available_to_transfers().saturating_sub(bytes).min(TRANSFERS_BYTES_MAX);
     account.used(Use::Transfers) + bytes <= bytes_max && !account.is_near_limit()
 }
 
@@ -184,9 +184,11 @@ mod tests {
     fn transfers_leave_memory_to_other_clients() {
         let (account, now) = (MemoryAccount::new(128 * MIB), Instant::now());
         let mut holds = holds_of(&connections(200, &account), Penalty::Close, now);
-        let available_bytes = account.available_to_streams();
+        let available_bytes = account.available_to_transfers();
         let moved_bytes = holds.move_out(u64::MAX, &account, now + QUICK_TIME_MAX);
         assert_eq!(moved_bytes / MIB, available_bytes / 2 / MIB);
+        account.set_anonymous(64 * MIB);
+        assert!(account.available_to_streams() >= moved_bytes, "even beside a large heap");
     }
 
     #[test]
