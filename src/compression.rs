@@ -37,6 +37,11 @@ pub(crate) fn is_frame(bytes: &[u8]) -> bool {
     bytes.starts_with(&FRAME_MAGIC)
 }
 
+/// Returns false if no frame begins anywhere in the bytes.
+pub(crate) fn may_contain_frame(bytes: &[u8]) -> bool {
+    memchr::memchr_iter(FRAME_MAGIC[0], bytes).any(|at| is_frame(&bytes[at..]))
+}
+
 /// Returns the plain size that a frame declares. Fails if it exceeds `bytes_max`.
 pub(crate) fn plain_bytes(frame: &[u8], bytes_max: usize) -> io::Result<usize> {
     let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);

@@ -253,7 +253,8 @@ impl Proposer {
                     if let Some((batch, requests, bytes)) = self.pack(first, leadership.timekeeper.now()) {
                         (in_flight_bytes, proposed_at) = (in_flight_bytes + bytes, Instant::now());
                         self.queue.in_flight_since.lock().push_back(submitted_at);
-                        let proposal = propose(leadership, forwarded, batch, deadline, &failed);
+                        // Boxed, because the queue moves its futures several times.
+                        let proposal = Box::pin(propose(leadership, forwarded, batch, deadline, &failed));
                         in_flight.push_back(proposal.map(move |()| (requests, bytes)));
                     }
                 }

@@ -340,7 +340,9 @@ pub(super) fn decode_entry(entry: wal::LogEntry) -> io::Result<Entry> {
 
 /// Returns the bytes by which compression has shortened an entry of the log. [`decode_entry`] reports a malformed one.
 pub(super) fn saved_bytes(entry: &wal::LogEntry) -> usize {
-    let batch = (entry.kind == kind::BATCH).then(|| CommandBatch::decode(entry.data.clone()).ok()).flatten();
+    // Most entries have only small commands, and the search costs less than their decoding.
+    let may_be_compressed = entry.kind == kind::BATCH && compression::may_contain_frame(&entry.data);
+    let batch = may_be_compressed.then(|| CommandBatch::decode(entry.data.clone()).ok()).flatten();
     batch.and_then(|batch| compressed_commands::saved_bytes(&batch.commands).ok()).unwrap_or(0)
 }
 

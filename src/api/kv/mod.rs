@@ -115,9 +115,14 @@ pub(crate) fn respond(meter: &Arc<Meter>, exchange: Exchange, mut request: Reque
         let error = if has_password { error } else { call.own_error(error) };
         problem::of_service(error, call.advice(error), call.api(), kind).into_response()
     };
-    Box::pin(call::serve(call, request, handle, fail).map(move |response| {
+    // `map` would copy the whole future when it ends.
+    let response = call::serve(call, request, handle, fail).boxed();
+    if !is_event_source {
+        return response;
+    }
+    Box::pin(response.map(|response| {
         let is_temporary = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
-        if is_temporary && is_event_source { event_source::reconnect_later(&response) } else { response }
+        if is_temporary { event_source::reconnect_later(&response) } else { response }
     }))
 }
 

@@ -137,6 +137,10 @@ impl StreamTasks {
     fn begin_round(&mut self) {
         let mut queue = self.executor.0.lock();
         queue.task = None;
+        // A connection of HTTP/1 has no streams.
+        if queue.woken.is_empty() && queue.added.is_empty() {
+            return;
+        }
         self.round.extend(queue.woken.drain(..));
         for stream in queue.added.drain(..) {
             let key = self.streams.vacant_key();
