@@ -8,9 +8,9 @@ use std::{num::NonZero, ops::Range, sync::Arc, thread};
 use super::{
     Revision,
     index::{KeyState, REVISION_START_BYTES},
-    key_scan::{Keys, RESTORE_THREADS_MAX, Verified, read_record},
+    key_scan::{Keys, KeysWanted, RESTORE_THREADS_MAX, Verified, read_record},
     key_sort::StoredRevision,
-    restore::{KeysWanted, Ranges, index_scanned},
+    restore::{Ranges, index_scanned},
     values::KeyBucket,
     verify::ScannedBlocks,
 };

@@ -35,6 +35,19 @@ pub(super) enum IndexMemory {
     InOrder,
 }
 
+/// The facts about a file that a source of its keys needs.
+#[derive(Clone, Copy)]
+pub(super) struct KeysWanted<'tx> {
+    pub(super) tx: &'tx bolt::ReadTx,
+    /// First main revision whose changes belong into the sums.
+    pub(super) summed_from: i64,
+    /// Memory for a sort of all revisions, in bytes.
+    pub(super) sort_bytes: u64,
+    pub(super) leases: u64,
+    /// The memory of a start that has not yet warned of a small limit.
+    pub(super) unwarned: Option<Shares>,
+}
+
 /// The result of reading bucket `key`.
 #[derive(Default)]
 pub(super) struct Keys {

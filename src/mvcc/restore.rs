@@ -26,8 +26,8 @@ use super::{
     digest::{Digests, KeySums},
     index::{Index, Part, REVISION_START_BYTES},
     key_scan::{
-        IndexMemory, Keys, PARTS_PER_THREAD_MIN, PROGRESS_LOG_INTERVAL, RESTORE_THREADS_MAX, Verified, marked,
-        part_starts, scan_part,
+        IndexMemory, Keys, KeysWanted, PARTS_PER_THREAD_MIN, PROGRESS_LOG_INTERVAL, RESTORE_THREADS_MAX, Verified,
+        marked, part_starts, scan_part,
     },
     key_sort::{CopiedKeys, ScannedRevisions, StoredRevision, sort_by_key},
     key_value::stored_key,
@@ -41,7 +41,7 @@ use super::{
 use crate::{
     bolt,
     memory::{
-        LIMIT_BYTES_MIN, Share, Shares,
+        LIMIT_BYTES_MIN, Share,
         costs::{LEASE_PEAK_BYTES, found_attachment_bytes},
     },
     sync::Mutex,
@@ -137,19 +137,6 @@ pub(super) fn newest_revision(tx: &bolt::ReadTx) -> Result<i64, MvccError> {
 /// Prepares, reads and verifies the whole file.
 pub(super) fn open_within(db: &bolt::Db, memory: IndexMemory) -> Result<Contents, MvccError> {
     open_known(db, memory, &mut |_| None)
-}
-
-/// The facts about a file that a source of its keys needs.
-#[derive(Clone, Copy)]
-pub(super) struct KeysWanted<'tx> {
-    pub(super) tx: &'tx bolt::ReadTx,
-    /// First main revision whose changes belong into the sums.
-    pub(super) summed_from: i64,
-    /// Memory for a sort of all revisions, in bytes.
-    pub(super) sort_bytes: u64,
-    pub(super) leases: u64,
-    /// The memory of a start that has not yet warned of a small limit.
-    pub(super) unwarned: Option<Shares>,
 }
 
 /// Like [`open_within`], but reads bucket `key` only if `known` cannot provide its keys.

@@ -6,9 +6,9 @@ use std::{collections::BTreeMap, time::Instant};
 
 use super::{
     MvccError, checksum,
-    key_scan::{IndexMemory, Keys, PROGRESS_LOG_INTERVAL, Verified, marked, part_starts, scan_part},
+    key_scan::{IndexMemory, Keys, KeysWanted, PROGRESS_LOG_INTERVAL, Verified, marked, part_starts, scan_part},
     key_sort::StoredRevision,
-    restore::{KeysWanted, census},
+    restore::census,
     values::KeyBucket,
     verify::ScannedBlocks,
 };

@@ -22,9 +22,9 @@ use super::{
     checksum::{self, BlockSums},
     index::{IndexBuilder, KeyState},
     index_file::{BlockWriter, IndexFile, invalid, put_numbers, take_bytes, take_numbers},
-    key_scan::{Keys, Verified},
+    key_scan::{Keys, KeysWanted, Verified},
     obsolete::ObsoleteRecords,
-    restore::{KeysWanted, census::Counts},
+    restore::census::Counts,
     shared::Shared,
     verify,
 };
