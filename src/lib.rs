@@ -18,7 +18,7 @@
 //! 10. `wal`, `bolt`
 //! 11. `disk`, `usage`, `limits`, `space`
 //! 12. `proto`, [`config`], `error`, `clock`, `background`, `metrics`, `memory`, `sha256`, `input`, `kubernetes`,
-//!     `compression`, `sort`, `sync`, `version`
+//!     `compression`, `shell`, `sort`, `sync`, `version`
 
 #[doc(hidden)]
 pub mod api;
@@ -62,6 +62,7 @@ pub mod server;
 #[doc(hidden)]
 pub mod service;
 mod sha256;
+mod shell;
 mod sort;
 mod space;
 mod sync;

@@ -13,7 +13,7 @@ const fn module(name: &'static str, layer: u32) -> Module {
 }
 
 /// All top-level modules, from the highest layer to the lowest.
-pub(super) const MODULES: [Module; 36] = [
+pub(super) const MODULES: [Module; 37] = [
     module("main", 11),
     module("cli", 11),
     module("server", 11),
@@ -47,6 +47,7 @@ pub(super) const MODULES: [Module; 36] = [
     module("compression", 0),
     module("input", 0),
     module("kubernetes", 0),
+    module("shell", 0),
     module("sort", 0),
     module("sync", 0),
     module("version", 0),
@@ -80,7 +81,7 @@ pub(super) const TOP_LAYER_IMPORTS: [(&str, &str); 3] = [("main", "cli"), ("main
 pub(super) const ASYNC_LAYER_MIN: u32 = 6;
 
 /// Libraries, and the paths relative to `src` where each may be used. A path that ends in `/` is a whole directory.
-pub(super) const LIBRARIES: [(&str, &[&str]); 23] = [
+pub(super) const LIBRARIES: [(&str, &[&str]); 24] = [
     ("openraft", &["consensus/"]),
     // The panic hook knows only the locks of `sync`. The others cannot import it, or run in no member.
     ("parking_lot", &["sync.rs", "cli/", "clock.rs", "clock/", "metrics/", "disk/sim/"]),
@@ -94,6 +95,7 @@ pub(super) const LIBRARIES: [(&str, &[&str]); 23] = [
     ("age", &["features/backup/"]),
     ("indicatif", &["cli/output/progress.rs"]),
     ("memmap2", &["bolt/map.rs"]),
+    ("shlex", &["shell.rs"]),
     ("prost", &["proto/", "api/"]),
     ("tokio_rustls", &["api/net/tls.rs", "api/net/tls/", "client/tls/"]),
     ("x509_parser", &["api/net/tls.rs", "api/net/tls/", "auth/jwt_keys.rs", "client/tls/"]),
