@@ -53,8 +53,8 @@ pub struct Settings {
     pub(crate) serves_hooks: bool,
     /// True if listeners for metrics name prefixes even while authentication is enabled.
     pub(crate) publishes_prefixes: bool,
-    /// True if the member compacts the oldest history before it reaches a limit.
-    pub(crate) compacts_before_full: bool,
+    /// True if the member compacts the oldest history before it reaches a limit; `None` lets the store decide.
+    pub(crate) compacts_before_full: Option<bool>,
     /// Id of the cluster that has replaced this member, until the data has arrived. No flag sets this.
     pub(crate) repairing_from: Option<u64>,
 }
@@ -230,7 +230,7 @@ impl From<Config> for Settings {
             quorum_wait: Duration::ZERO,
             serves_hooks: false,
             publishes_prefixes: false,
-            compacts_before_full: false,
+            compacts_before_full: None,
             repairing_from: None,
             upgrade_hold: Duration::from_secs(24 * 3600),
         }

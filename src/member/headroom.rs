@@ -59,7 +59,7 @@ impl Drop for Wanted<'_> {
 
 impl Core {
     pub(crate) fn compacts_before_full(&self) -> bool {
-        self.settings.compacts_before_full && !self.members.follow.is_active()
+        self.settings.compacts_before_full == Some(true) && !self.members.follow.is_active()
     }
 
     /// Returns the use of the quota, the memory for keys and the disk, with a waiting write of `wanted` bytes.

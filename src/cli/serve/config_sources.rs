@@ -120,6 +120,9 @@ impl MergedFlags {
         let mut settings = settings::config(flags).map_err(|error| self.error_text(&error))?;
         settings.first_start_errors.extend_from_slice(&self.first_start_errors);
         settings.is_named_etcd = self.is_named_etcd;
+        if self.is_named_etcd {
+            settings.compacts_before_full.get_or_insert(false);
+        }
         settings.is_connections_max_given =
             self.settings.iter().any(|setting| setting.name == "max-connections" && setting.origin != Origin::Default);
         settings.trace_options = self.trace_options.clone();

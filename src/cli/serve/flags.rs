@@ -258,12 +258,13 @@ pub(in crate::cli) struct ServeFlags<const LAZY: bool = true> {
     #[arg(long, value_name = "RETENTION", default_value = "0")]
     pub(super) auto_compaction_retention: String,
 
-    /// Delete the oldest history before it fills the quota, the memory or the disk, even within the retention.
+    /// Delete the oldest history before it fills the quota, the memory or the disk, even within the retention. Default:
+    /// on for a store that 2.0 has created.
     #[arg(
         long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
+        default_missing_value = "true", value_parser = parse_bool
     )]
-    pub(super) compact_before_full: bool,
+    pub(super) compact_before_full: Option<bool>,
 
     /// Batch size of a compaction, in revisions. It commits after ten batches or 1500 deletions. 0 means 1000.
     #[arg(long, alias = "experimental-compaction-batch-limit", value_name = "REVISIONS", default_value_t = 0)]

@@ -74,7 +74,10 @@ impl Retention {
     pub(super) fn publish(&self, core: &Core) {
         core.metrics.history_age.set(self.history_age_secs(core).cast_signed());
         // `increase` misses the first count of a series that did not exist before.
-        for limit in [Limit::Quota, Limit::Memory, Limit::Disk].iter().filter(|_| core.settings.compacts_before_full) {
+        for limit in [Limit::Quota, Limit::Memory, Limit::Disk]
+            .iter()
+            .filter(|_| core.settings.compacts_before_full == Some(true))
+        {
             for is_recent in [false, true] {
                 core.metrics.limit_compactions.with_label_values(&[limit.name(), count_label(is_recent)]);
             }

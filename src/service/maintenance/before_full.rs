@@ -35,7 +35,7 @@ struct Compactor {
 
 /// Compacts until the task is stopped. Returns at once without the flag.
 pub(in crate::service) async fn run(core: Core, features: Features) {
-    if !core.settings.compacts_before_full {
+    if core.settings.compacts_before_full != Some(true) {
         return;
     }
     let mut compactor = Compactor::default();

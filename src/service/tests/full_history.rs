@@ -53,7 +53,7 @@ fn no_write_is_refused_and_no_recent_history_goes_while_writes_fit() {
     for seed in seeds() {
         simulate(seed, async move {
             let (cluster, _stack) = Stack::start(move |_, settings| {
-                settings.compacts_before_full = true;
+                settings.compacts_before_full = Some(true);
                 settings.quota_backend_bytes = QUOTA_BYTES as i64;
             })
             .await;
@@ -94,7 +94,7 @@ fn a_follower_with_little_memory_compacts_a_part_of_the_history() {
             leader.put("key", "").await.unwrap();
         }
         let (follower, full_bytes) = (&followers[0], leader.state.store.key_memory_bytes());
-        let settings = Settings { compacts_before_full: true, ..follower.services.core.settings.clone() };
+        let settings = Settings { compacts_before_full: Some(true), ..follower.services.core.settings.clone() };
         let mut core =
             Core::new(&settings, follower.state.clone(), follower.consensus.clone(), None, &follower.metrics);
         core.quota_mut().unwrap().set_key_memory_bytes_max(full_bytes);
@@ -109,7 +109,7 @@ fn a_write_on_a_follower_waits_for_the_disk_of_the_leader() {
     for compacts_before_full in [false, true] {
         simulate(1, async move {
             let (cluster, _stack) =
-                Stack::start(move |_, settings| settings.compacts_before_full = compacts_before_full).await;
+                Stack::start(move |_, settings| settings.compacts_before_full = Some(compacts_before_full)).await;
             let leader = cluster.run_until("a leader", || cluster.leader()).await;
             let follower = cluster.members().into_iter().find(|member| !Arc::ptr_eq(member, &leader)).unwrap();
             let before = follower.put("key", "old").await.unwrap();
@@ -129,7 +129,7 @@ fn a_write_on_a_follower_waits_for_the_disk_of_the_leader() {
 #[test]
 fn a_write_on_a_follower_fails_if_the_disks_stay_full() {
     simulate(1, async move {
-        let (cluster, _stack) = Stack::start(move |_, settings| settings.compacts_before_full = true).await;
+        let (cluster, _stack) = Stack::start(move |_, settings| settings.compacts_before_full = Some(true)).await;
         let leader = cluster.run_until("a leader", || cluster.leader()).await;
         let follower = cluster.members().into_iter().find(|member| !Arc::ptr_eq(member, &leader)).unwrap();
         let before = follower.put("key", "old").await.unwrap();
@@ -234,7 +234,7 @@ fn compacts_only_if_the_cluster_follows_no_etcd() {
         simulate(1, async move {
             let (cluster, _stack) = Stack::start(move |_, settings| {
                 settings.follow = follow(false).filter(|_| mode == Mode::Following);
-                settings.compacts_before_full = true;
+                settings.compacts_before_full = Some(true);
                 settings.quota_backend_bytes = QUOTA_BYTES as i64;
             })
             .await;

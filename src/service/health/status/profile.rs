@@ -107,7 +107,7 @@ fn shared_settings(settings: &Settings) -> [(&'static str, String); 10] {
     [
         ("auth-token", tokens),
         ("auto-compaction-retention", compaction),
-        ("compact-before-full", settings.compacts_before_full.to_string()),
+        ("compact-before-full", (settings.compacts_before_full == Some(true)).to_string()),
         ("election-timeout", settings.election_timeout.as_millis().to_string()),
         ("heartbeat-interval", settings.heartbeat_interval.as_millis().to_string()),
         ("max-request-bytes", settings.request_bytes_max.to_string()),
