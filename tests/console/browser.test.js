@@ -9,6 +9,7 @@ import "./scenarios/direction.js";
 import "./scenarios/access.js";
 import "./scenarios/screens.js";
 import "./scenarios/usage.js";
+import "./scenarios/logins.js";
 import "./scenarios/objects.js";
 import "./scenarios/cluster.js";
 import "./scenarios/scale.js";

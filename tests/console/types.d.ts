@@ -52,6 +52,10 @@ type Notice = { text: string; undo?: Action };
 interface Session {
   user: string;
   token: string;
+  /** True while the page is hidden, because it waits for a login. */
+  isLocked?: boolean;
+  /** True if the page is about to load again, after a logout or for another user. */
+  hasEnded?: boolean;
   /** Asks the user to log in. */
   prompt?: () => Promise<void>;
 }

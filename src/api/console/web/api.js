@@ -16,6 +16,8 @@ export const session = { user: sessionStorage.user ?? "", token: sessionStorage.
 export const commands = new Map();
 /** True for the URLs that the user may write, according to their latest `Allow` header. @type {Map<string, boolean>} */
 export const writable = new Map();
+/** True once the page holds data that was read for its user. */
+let hasData = false;
 let view = new AbortController();
 /** The time at which a view that is still connecting becomes stale. */
 let connectDeadline = 0;
@@ -59,11 +61,15 @@ export async function request(url, init) {
 	for (;;) {
 		const { token } = session;
 		try {
-			return await send(url, { ...init, headers: { ...init.headers, ...token && { Authorization: token } } });
+			const headers = { ...init.headers, ...token && { Authorization: token } };
+			const response = await send(url, { ...init, headers });
+			hasData = true;
+			return response;
 		} catch (error) {
 			if (error.status !== 401) throw error;
 			if (token !== session.token) continue;
 			connectDeadline = Infinity;
+			if (hasData) setLocked(true);
 			await session.prompt?.();
 			startConnecting();
 		}
@@ -125,10 +131,50 @@ export const tolerate = status => error => {
 	return null;
 };
 
+/** Hides the page until its user has logged in again, or shows it. @param {boolean} isLocked */
+function setLocked(isLocked) {
+	session.isLocked = isLocked || session.hasEnded;
+	document.documentElement.classList.toggle("locked", Boolean(session.isLocked));
+	if (isLocked) follow(null);
+	else reload();
+}
+
+/** Loads the page again, which drops all views, drafts and waiting writes. @param {object} [login] The next login. */
+function endSession(login) {
+	Object.assign(session, { token: "", hasEnded: true });
+	setLocked(true);
+	sessionStorage.clear();
+	Object.assign(sessionStorage, login);
+	location.reload();
+	return new Promise(() => {});
+}
+
+/** Tells the other tabs the name of the user who has logged in, or an empty name after a logout. */
+const tabs = new BroadcastChannel(`login ${base}`);
+tabs.onmessage = ({ data: user }) => {
+	if (!session.user || user === session.user) return;
+	if (!user) return endSession();
+	session.token = sessionStorage.token = "";
+	setLocked(true);
+	session.prompt?.();
+};
+
+// The Back button can restore a page from memory after a later page of this tab has changed the login.
+addEventListener("pageshow", () => (sessionStorage.token ?? "") === session.token || endSession({ ...sessionStorage }));
+
+export function logOut() {
+	tabs.postMessage("");
+	return endSession();
+}
+
 /** @type {LogIn} */
 export async function logIn(user, password) {
 	const { token } = await send("/v3/auth/authenticate", post({ name: user, password }));
+	tabs.postMessage(user);
+	// root may see everything that was read without a login.
+	if (hasData && user !== (session.user || "root")) return endSession({ user, token });
 	for (const target of [session, sessionStorage]) Object.assign(target, { user, token });
+	setLocked(false);
 }
 
 /** Sends no token, so that an idle login still expires. Returns the response or the error. @param {number} ms */
@@ -143,6 +189,7 @@ export async function ping() {
 	app.isOnline = Boolean(result?.header);
 	app.lacksLeader = result?.message === "no leader";
 	if (app.isOnline) app.revision = Number(result.header.revision);
+	if (session.isLocked && app.isOnline && !result.enabled) setLocked(false);
 	redraw();
 }
 

@@ -1,5 +1,5 @@
-// The password prompt. It opens over the page, so that typed text is kept.
-import { logIn, session } from "./api.js";
+// The password prompt. It opens over the hidden page, so that the same user keeps typed text.
+import { logIn, logOut, session } from "./api.js";
 import { dialog, field } from "./ui.js";
 
 /** @type {Promise<void> | null} */
@@ -16,9 +16,7 @@ export const promptLogin = () => pending ??= dialog({
 
 export const promptLogout = () => dialog({
 	title: `Logged in as ${session.user}`,
+	body: "Logging out discards unsaved text in all tabs of this console.",
 	confirm: "Log out",
-	submit() {
-		sessionStorage.clear();
-		location.reload();
-	},
+	submit: logOut,
 });

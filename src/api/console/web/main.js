@@ -90,6 +90,7 @@ async function poll() {
 	// After a network failure, a WebSocket can be dead without being closed.
 	if (!app.isOnline) follow(null);
 	else if (!wasOnline) load();
+	if (session.isLocked && !session.hasEnded) promptLogin();
 	setTimeout(poll, POLL_MS);
 }
 
@@ -153,7 +154,7 @@ addEventListener("click", event => {
 addEventListener("focusin", () => focusedRow = document.activeElement?.getAttribute("data-row") ?? "");
 addEventListener("focusout", () => focusedRow = "");
 addEventListener("submit", event => event.preventDefault());
-addEventListener("beforeunload", event => hasChangedDrafts() && event.preventDefault());
+addEventListener("beforeunload", event => hasChangedDrafts() && !session.hasEnded && event.preventDefault());
 addEventListener("visibilitychange", () => {
 	if (document.hidden) return follow(null);
 	startConnecting();
