@@ -52,8 +52,10 @@ config:
   autoCompaction:
     mode: periodic
     retention: "0"
-  # Deletes the oldest history before it fills the quota, the memory or the volume, even within the retention.
-  compactBeforeFull: false
+  # A new store deletes its oldest history before that fills the quota, the memory or the volume, even within the retention.
+  # true does the same for a store that revgate 1.x or etcd has created. false changes nothing: to keep all history, set
+  # compact-before-full: false in settings below.
+  compactBeforeFull: null
   snapshotCount: 10000
   maxTxnOps: 128
   maxRequestBytes: 1572864
@@ -103,10 +105,14 @@ extraObjects: []
 quotas: []
 
 # -- Authentication --------------------------------------------------------------------------------------------------
+# Set auth.enabled, tls.client.clientCertAuth or auth.allowAnonymous. The chart refuses values without any of them.
 auth:
-  # Creates the user root with the password below and enables authentication. A new store serves no client before that.
+  # Creates the user root and enables authentication. A new store serves no client before that.
   enabled: false
-  # Set one of these: a password, or a secret that contains it. When you change the password in your own secret, store the old
+  # Lets every client that reaches the store read and change all keys. auth.enabled and clientCertAuth take precedence.
+  allowAnonymous: false
+  # The password of root, or a secret that contains it. If both are empty, the chart generates one, and keeps it in the secret
+  # <fullname>-auth. Argo CD and helm template need existingSecret. When you change the password in your own secret, store the old
   # one in its key previous-password.
   rootPassword: ""
   existingSecret: ""
@@ -120,8 +126,7 @@ auth:
     jwt:
       existingSecret: ""
       signMethod: RS256
-  # Lets pods log in with a projected token of their service account. See docs/authentication.md. Without a password above,
-  # root then gets a random one.
+  # Lets pods log in with a projected token of their service account. See docs/authentication.md.
   serviceAccounts:
     enabled: false
     # Give each store its own audience if one must not be able to use the tokens of another.
@@ -424,9 +429,9 @@ restore:
   timeline: ""
   # With url, a secret whose key `identity` contains the private key of a recipient. Only the restore job reads it.
   identitySecret: ""
-  # Revisions to skip, so that clients never see a revision twice. This discards the history of the keys. 0 keeps the history.
-  # With url, revgate chooses the size of the jump, so only 0 and the default are allowed.
-  bumpRevision: 1000000000
+  # If null or 1000000000, revgate chooses a jump, so that clients never see a revision twice, and keeps the history.
+  # 0 restores without a jump. With file, another number sets the size of the jump, and discards the history.
+  bumpRevision: null
 
 # -- Moving from etcd --------------------------------------------------------------------------------------------------
 # The members are a live copy of an etcd until `revgate migrate finish`; see docs/moving-from-etcd.md. Only for a new release with

@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 
 import yaml
-from support import CHART, NAMESPACE, helm, merged
+from support import CHART, NAMESPACE, decided, helm, merged
 
 STORE = {"alias": "store"}
 # The arguments of a call of `lookup`. Each is a word, or an expression in parentheses.
@@ -48,7 +48,9 @@ def render(*values, dependencies=(STORE,), release="shop", installed=None, templ
         listed = [{"name": "revgate", "version": "*", **each} for each in dependencies]
         chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": listed}
         (parent / "Chart.yaml").write_text(json.dumps(chart))
-        (parent / "values.yaml").write_text(json.dumps(merged(*values)))
+        given = merged(*values)
+        stores = {name: decided(given.get(name, {})) for name in (each.get("alias", "revgate") for each in listed)}
+        (parent / "values.yaml").write_text(json.dumps(given | stores))
         (parent / "templates").mkdir()
         (parent / "templates" / "own.yaml").write_text(template)
         text = helm("template", release, parent, "--namespace", NAMESPACE, *flags)

@@ -33,6 +33,7 @@ MUTUAL_TLS = {
 ONE_PORT = {"metrics": {"ownPort": {"enabled": False}}}
 PASSWORD = 'all of " and \\ and ü'
 AUTH = {"auth": {"enabled": True, "rootPassword": PASSWORD}}
+OPEN = {"auth": {"allowAnonymous": True}}
 BACKUP = {"backup": {"enabled": True}}
 S3 = {"backup": {"enabled": True, "s3": {"bucket": "backups", "existingSecret": "s3"}}}
 ROUTES = {
@@ -62,6 +63,12 @@ def merged(*all_values):
     return result
 
 
+def decided(values):
+    """Allows anonymous clients, unless the values require credentials or set auth.allowAnonymous."""
+    is_closed = values.get("auth", {}).get("enabled") or values.get("tls", {}).get("client", {}).get("clientCertAuth")
+    return values if is_closed else merged(OPEN, values)
+
+
 class HelmError(Exception):
     """Helm failed. The argument is its output."""
 
@@ -85,7 +92,7 @@ def objects(*values, chart=CHART, kubernetes=None, run=cached_helm):
     arguments = ["template", RELEASE, chart, "--namespace", NAMESPACE, "--values", "-"]
     if kubernetes:
         arguments += ["--kube-version", kubernetes]
-    text = run(*arguments, stdin=json.dumps(merged(*values)))
+    text = run(*arguments, stdin=json.dumps(decided(merged(*values))))
     return [document for document in yaml.load_all(text, yaml.CSafeLoader) if document]
 
 
@@ -241,12 +248,12 @@ def run_script(container, pod, work, secrets=None):
     return subprocess.run(["/bin/sh", "-c", script], env=variables, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
 
 
-def make_certificates(work):
+def make_certificates(work, names="IP:127.0.0.1"):
     """Creates a CA and a certificate, in the directories where the chart mounts secrets."""
     made = work / "etc" / "tls"
     made.mkdir(parents=True)
     authority = ["-x509", "-keyout", made / "ca.key", "-out", made / "ca.crt", "-subj", "/CN=authority"]
-    subject = ["-subj", "/CN=kv", "-addext", "subjectAltName=IP:127.0.0.1", "-CA", made / "ca.crt", "-CAkey", made / "ca.key"]
+    subject = ["-subj", "/CN=kv", "-addext", f"subjectAltName={names}", "-CA", made / "ca.crt", "-CAkey", made / "ca.key"]
     leaf = ["-x509", "-keyout", made / "tls.key", "-out", made / "tls.crt", *subject, "-addext", "basicConstraints=critical,CA:FALSE"]
     for request in (authority, leaf):
         key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"]

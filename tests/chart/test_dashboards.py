@@ -7,10 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from support import CHART, FULLNAME, MONITORING, NAMESPACE, ROOT, find, helm, merged, objects
+from support import CHART, FULLNAME, MONITORING, NAMESPACE, ROOT, decided, find, helm, merged, objects
 
 Object = dict[str, Any]
 UID = re.compile(r"[\w-]{1,40}")
+MONITORED = decided(MONITORING)
 KINDS = ("serviceMonitor", "prometheusRule", "dashboards")
 
 
@@ -47,11 +48,11 @@ def test_the_dashboard_is_complete_and_opens_on_the_job_of_its_release() -> None
 
 def test_releases_differ_by_name_or_by_namespace() -> None:
     releases = [("a", "b-c"), ("c-a", "b"), ("a", "b"), ("a" * 53, "n" * 62 + "1"), ("a" * 53, "n" * 62 + "2")]
-    assert_side_by_side([each for release in releases for each in rendered(*release, MONITORING)], len(releases))
+    assert_side_by_side([each for release in releases for each in rendered(*release, MONITORED)], len(releases))
 
 
 def test_releases_with_the_same_name_can_share_a_namespace_for_monitoring() -> None:
-    values = merged(MONITORING, {"metrics": {kind: {"namespace": "monitoring"} for kind in KINDS}})
+    values = merged(MONITORED, {"metrics": {kind: {"namespace": "monitoring"} for kind in KINDS}})
     guest, host = rendered("kv", "shop", values), rendered("kv", "monitoring", values)
     assert_side_by_side(guest + host + rendered("kv", "mail", values), 3)
     names = {"ServiceMonitor": FULLNAME, "PrometheusRule": FULLNAME, "ConfigMap": f"{FULLNAME}-dashboard"}
@@ -66,4 +67,4 @@ def test_aliases_in_one_parent_chart_have_their_own_dashboards(tmp_path: Path) -
     dependencies = [{"name": "revgate", "version": ">0.0.0-0", "alias": alias} for alias in aliases]
     parent = {"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": dependencies}
     (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
-    assert_side_by_side(rendered("shop", NAMESPACE, dict.fromkeys(aliases, MONITORING), tmp_path), len(aliases))
+    assert_side_by_side(rendered("shop", NAMESPACE, dict.fromkeys(aliases, MONITORED), tmp_path), len(aliases))

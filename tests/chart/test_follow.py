@@ -124,9 +124,9 @@ def test_no_job_changes_the_users_of_etcd():
 
 
 def test_the_notes_explain_the_move_and_suggest_no_write():
-    assert "migrate" not in notes() and "/v3/kv/put" in notes()
+    assert "migrate" not in notes() and "-X PUT" in notes()
     text = notes(PLAIN)
-    assert "forward writes to it" in text and "/v3/kv/put" not in text
+    assert "forward writes to it" in text and "-X PUT" not in text
     assert "revgate migrate finish --endpoint http://localhost:2379\n" in text
     assert "and refuse writes" in notes(PLAIN, follow(readOnly=True))
     assert "then need auth.enabled" in notes(PLAIN, USER)

@@ -49,7 +49,6 @@ def client(**values):
     (client(clientCertAuth=True), "clients would be served without TLS"),
     (merged(SECRET_TLS, client(clientCertAuth=True)), "clientCertAuth needs tls.client.jobsSecret"),
     (merged(MUTUAL_TLS, MONITORING, ONE_PORT), "needs metrics.ownPort.enabled"),
-    ({"auth": {"enabled": True}}, "set auth.rootPassword, or auth.existingSecret"),
     (merged(AUTH, {"auth": {"existingSecret": "s"}}), "the password comes from one of them"),
     ({"auth": {"rootPassword": "p"}}, "everybody could write"),
     (JWT, "set auth.token.jwt.existingSecret"),

@@ -35,7 +35,7 @@ def validate(text, version):
 
 
 def test_lint_reports_nothing():
-    report = helm("lint", CHART, "--strict", "--kube-version", "v1.37.0")
+    report = helm("lint", CHART, "--strict", "--set", "auth.enabled=true", "--kube-version", "v1.37.0")
     # The chart has no icon.
     messages = [line for line in report.splitlines() if line.startswith("[") and "icon is recommended" not in line]
     assert messages == [] and "1 chart(s) linted, 0 chart(s) failed" in report
@@ -206,6 +206,12 @@ def test_routes_allow_long_streams():
     assert find(rendered, "HTTPRoute")["spec"]["rules"][0]["timeouts"] == {"request": "0s"}
 
 
+def test_the_ingress_neither_repeats_a_write_nor_rewrites_a_path():
+    annotations = find(objects(ROUTES), "Ingress")["metadata"]["annotations"]
+    assert annotations["nginx.ingress.kubernetes.io/proxy-next-upstream"] == "off"
+    assert "nginx.ingress.kubernetes.io/rewrite-target" not in annotations
+
+
 def test_members_mount_the_peer_certificate_of_the_chosen_source():
     managed = objects({"tls": {"peer": {"certManager": {"enabled": True, "issuerRef": {"name": "issuer"}}}}})
     existing = objects({"tls": {"peer": {"existingSecret": "mine"}}})
@@ -236,6 +242,8 @@ def test_the_documented_helm_commands_are_valid():
             for name in reversed(path.split(".")):
                 value = {name: value}
             values = merged(values, value)
+        if command.startswith("helm install") and "--values" not in command:
+            values = merged({"auth": {"allowAnonymous": False}}, values)
         # A restore needs an API server, and a schedule the values of an earlier command. tests/node runs these.
         assert "restore" in values or "verifySchedule" in command or error_of(values) is None, command
 
@@ -245,7 +253,7 @@ def test_the_documented_helm_commands_are_valid():
     ({"persistence": {"enabled": False}}, "WARNING: persistence is off"),
     ({"service": {"type": "LoadBalancer"}}, "WARNING: the service can be reached from outside"),
     (AUTH, "WARNING: there is no TLS"),
-    (SECRET_TLS, "--cacert ca.crt https://localhost:2379"),
+    (SECRET_TLS, "curl --cacert ca.crt --connect-to ::localhost:2379 https://kv-revgate.prod.svc.cluster.local/kv/"),
 ])
 def test_the_notes_contain_commands_and_warnings(values, words):
     assert words in notes(values)

@@ -93,7 +93,7 @@ def test_the_chart_outlasts_three_drains_and_a_dead_node(hosts):
     hosts.control("image", f"revgate:{TAG}", f"revgate={os.environ['REVGATE']}")
     quick = "resources.requests.cpu=100m,resources.requests.memory=64Mi,shutdownDelaySeconds=2"
     quick += ",startupProbe.periodSeconds=1,readinessProbe.periodSeconds=1"
-    hosts.run("hub", f"helm install kv {ROOT}/charts/revgate --set {quick} --wait")
+    hosts.run("hub", f"helm install kv {ROOT}/charts/revgate --set {quick},auth.allowAnonymous=true --wait")
     keys = "http://kv-revgate.default.svc.cluster.local:2379/kv"
 
     def placement():

@@ -84,7 +84,7 @@ image_serves() {
     stop_revgate && return "$status"
 }
 
-chart_uses_image() { helm template kv "$FILES/$NAME.tgz" | contains -E "image: \"?revgate:$VERSION\"?$"; }
+chart_uses_image() { helm template kv "$FILES/$NAME.tgz" --set auth.enabled=true | contains -E "image: \"?revgate:$VERSION\"?$"; }
 # In the repository, these files are links that point outside the chart.
 chart_has_linked_files() { tar -xzf "$FILES/$NAME.tgz" -C "$WORK" && diff -r charts/revgate/files "$WORK/revgate/files"; }
 
@@ -103,7 +103,7 @@ for architecture in amd64 arm64; do
 done
 check "both programs print the version and the same build" versions_are_equal
 check "the image serves the README's commands as an unprivileged user" image_serves
-check "Helm accepts the chart" helm lint --strict "$FILES/$NAME.tgz"
+check "Helm accepts the chart" helm lint --strict "$FILES/$NAME.tgz" --set auth.enabled=true
 check "the chart uses the image of this version" chart_uses_image
 check "the chart contains the dashboard and the rules" chart_has_linked_files
 check "the chart and the image upgrade the last release, and roll back" env REVGATE="${AMD64[0]}" \

@@ -175,9 +175,15 @@ volumes:
 {{- fail "restore.file and restore.url are both set. Remove one of them." -}}
 {{- else if and $restore.at $restore.revision -}}
 {{- fail "restore.at and restore.revision are both set. Remove one of them." -}}
-{{- else if not (has (int $restore.bumpRevision) (list 0 1000000000)) -}}
-{{- fail "restore.bumpRevision cannot set the size of the jump for restore.url. Remove it, or set it to 0 to keep the revisions and the history." -}}
+{{- else if not (has (include "revgate.bumpRevision" .) (list "" "0")) -}}
+{{- fail "restore.bumpRevision cannot set the size of the jump for restore.url. Remove it, or set it to 0 to keep the revisions." -}}
 {{- else if not .Values.persistence.enabled -}}
 {{- fail "restore.url needs persistence.enabled." -}}
 {{- end -}}
+{{- end -}}
+
+{{/* The jump of a restore, or nothing if revgate chooses it. 1000000000 was the default of earlier charts, so it shows no choice. */}}
+{{- define "revgate.bumpRevision" -}}
+{{- $jump := .Values.restore.bumpRevision -}}
+{{- if not (or (kindIs "invalid" $jump) (eq (int64 $jump) 1000000000)) }}{{ int64 $jump }}{{ end -}}
 {{- end -}}

@@ -106,6 +106,6 @@ volumes:
 {{- else if or .Values.restore.file .Values.restore.url -}}
 {{- fail "follow.endpoints and restore are both set, but only an empty store can follow etcd. Remove one of them." -}}
 {{- else if and .Values.auth.enabled (not (or $follow.userSecret $follow.clientCertificate)) -}}
-{{- fail "auth.enabled is set, but the members have no login for etcd. While they follow, authentication is on only if it is on in etcd. Set follow.userSecret or follow.clientCertificate, or set auth.enabled after the move." -}}
+{{- fail "auth.enabled is set, but the members have no login for etcd. While they follow, authentication is on only if it is on in etcd. Set follow.userSecret or follow.clientCertificate. If etcd has no users, set tls.client.clientCertAuth or auth.allowAnonymous instead, and auth.enabled after the move." -}}
 {{- end -}}
 {{- end -}}

@@ -154,7 +154,7 @@ break gRPC, and "grpc" would break WebSocket.
 quota-backend-bytes: {{ .quotaBackendBytes | int64 }}
 auto-compaction-mode: {{ .autoCompaction.mode }}
 auto-compaction-retention: {{ .autoCompaction.retention | quote }}
-{{- if .compactBeforeFull }}{{/* Older images do not know this option. */}}
+{{- if .compactBeforeFull }}{{/* false was the default of earlier charts, so it shows no choice. */}}
 compact-before-full: true
 {{- end }}
 snapshot-count: {{ .snapshotCount | int64 }}

@@ -141,6 +141,11 @@ spec:
         - name: REVGATE_QUORUM_WAIT
           value: {{ include "revgate.quorumWaitSeconds" . }}s
         {{- end }}
+        {{- /* The API server refuses a duplicate name in server-side apply. */}}
+        {{- if and (include "revgate.isOpen" .) (not (has "REVGATE_ALLOW_ANONYMOUS" (include "revgate.givenVariables" . | fromJsonArray))) }}
+        - name: REVGATE_ALLOW_ANONYMOUS
+          value: "true"
+        {{- end }}
         {{- if include "revgate.managesAuth" . }}
         - name: REVGATE_ROOT_PASSWORD_FILE
           value: /etc/revgate/root/password

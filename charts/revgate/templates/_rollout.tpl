@@ -51,6 +51,6 @@ pods with a higher number. Parameters: root, checksum (of the pod template).
 {{- else if and $installed $hasSecret (not (dig "spec" "template" "metadata" "annotations" "checksum/pod" "" $installed)) -}}
 {{- fail "auth.enabled is false, but the installed release has authentication. Keep the values of auth in the upgrade to this chart." -}}
 {{- else if dig "metadata" "annotations" "revgate/auth" "" $installed -}}
-{{- fail (printf "auth.enabled is false, but the installed release has authentication. Keep the values of auth. To open the store to all clients, first run `revgate auth disable --user root` and `kubectl -n %s annotate statefulset %s revgate/auth-`." .Release.Namespace $fullname) -}}
+{{- fail (printf "auth.enabled is false, but the installed release has authentication. Keep the values of auth. To open the store to all clients, first run `revgate auth disable --user root` and `kubectl -n %s annotate statefulset %s revgate/auth-`, and then set auth.allowAnonymous=true." .Release.Namespace $fullname) -}}
 {{- end -}}
 {{- end -}}

@@ -81,8 +81,8 @@
 {{- end -}}
 {{- include "revgate.validateAccounts" . -}}
 {{- if .Values.auth.enabled -}}
-{{- if not (or .Values.auth.rootPassword .Values.auth.existingSecret (and (include "revgate.audience" .) (include "revgate.managesAuth" .))) -}}
-{{- fail "auth.enabled needs root's password: set auth.rootPassword, or auth.existingSecret." -}}
+{{- if not (or .Values.auth.rootPassword .Values.auth.existingSecret (include "revgate.managesAuth" .)) -}}
+{{- fail "auth.enabled with follow.endpoints needs the password of etcd's root, because the users come from etcd: set auth.rootPassword, or auth.existingSecret." -}}
 {{- end -}}
 {{- if and .Values.auth.rootPassword .Values.auth.existingSecret -}}
 {{- fail "auth.rootPassword and auth.existingSecret are both set, but the password comes from one of them. Remove the other." -}}

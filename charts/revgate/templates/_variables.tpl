@@ -17,6 +17,7 @@ config-file: config.settings
 quorum-wait: config.settings.quorum-wait
 initial-cluster: replicaCount
 listen-metrics-urls: metrics.ownPort
+allow-anonymous: auth.allowAnonymous
 auth-token: auth.token
 auth-token-ttl: auth.token.ttlSeconds
 root-password-file: auth.existingSecret

@@ -10,7 +10,8 @@ metadata:
 type: Opaque
 data:
   {{- $stored := (lookup "v1" "Secret" .Release.Namespace (include "revgate.authSecretName" .)).data | default dict }}
-  {{- $current := get $stored .Values.auth.existingSecretKey }}
+  {{- /* After a change of existingSecretKey, the password is still under its earlier key. */}}
+  {{- $current := get $stored .Values.auth.existingSecretKey | default (omit $stored "previous-password" | values | first) | default "" }}
   {{- $password := .Values.auth.rootPassword | b64enc | default $current | default (randAlphaNum 32 | b64enc) }}
   {{ .Values.auth.existingSecretKey }}: {{ $password | quote }}
   {{- /* An unchanged password keeps the previous one, so that a failed upgrade can be repeated. */}}
@@ -58,6 +59,9 @@ spec:
               root | call "$ENDPOINT/v3/auth/user/add" -d @- || root | call "$ENDPOINT/v3/auth/user/changepw" -d @- || {
                   echo "failed to log in as root: store its current password in the key previous-password of the secret,"
                   echo "or replace it by an upgrade with auth.resetRootPassword=true"
+                  {{- if not (or .Values.auth.rootPassword .Values.auth.existingSecret) }}
+                  echo "with Argo CD or helm template, also set auth.existingSecret: each rendering generates another password"
+                  {{- end }}
                   exit 1
               }
               call "$ENDPOINT/v3/auth/user/grant" -d '{"user":"root","role":"root"}'

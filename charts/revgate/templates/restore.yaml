@@ -86,15 +86,16 @@ spec:
             {{- if and (hasPrefix "s3://" $url) (include "revgate.continuous" . | fromYaml).s3.metadataService }}
             - --metadata-service
             {{- end }}
-            {{- if not .Values.restore.bumpRevision }}
-            - --keep-revision
-            {{- end }}
             {{- else }}
             - snapshot
             - restore
             - /backup/{{ .Values.restore.file }}
-            {{- with .Values.restore.bumpRevision }}
-            - --bump-revision={{ . | int64 }}
+            {{- end }}
+            {{- with include "revgate.bumpRevision" . }}
+            {{- if eq . "0" }}
+            - --keep-revision
+            {{- else }}
+            - --bump-revision={{ . }}
             - --mark-compacted
             {{- end }}
             {{- end }}

@@ -2,8 +2,9 @@
 {{- with .Values.ingress }}
 {{- if .enabled }}
 {{- /* By default, nginx ends a stream after 60 s without data, buffers both directions, and limits requests to 1 MiB. */}}
+{{- /* It also repeats a PUT or a DELETE whose response is lost, although the first attempt may have written. */}}
 {{- $timeout := .idleTimeoutSeconds | int64 | toString }}
-{{- $nginx := dict "proxy-read-timeout" $timeout "proxy-send-timeout" $timeout "proxy-buffering" "off" "proxy-request-buffering" "off" "proxy-body-size" "0" "backend-protocol" (include "revgate.scheme" $ | upper) }}
+{{- $nginx := dict "proxy-read-timeout" $timeout "proxy-send-timeout" $timeout "proxy-buffering" "off" "proxy-request-buffering" "off" "proxy-body-size" "0" "proxy-next-upstream" "off" "backend-protocol" (include "revgate.scheme" $ | upper) }}
 {{- $annotations := dict }}
 {{- range $name, $value := $nginx }}
 {{- $_ := set $annotations (printf "nginx.ingress.kubernetes.io/%s" $name) $value }}

@@ -6,6 +6,7 @@
 {{- $_ := set $pod.metadata.annotations "checksum/pod" $checksum -}}
 {{- include "revgate.validateRollout" (dict "root" . "checksum" $checksum) -}}
 {{- include "revgate.validateAuthStays" . -}}
+{{- include "revgate.validateAccess" . -}}
 {{- $annotations := ternary (dict "revgate/auth" "enabled") (dict) (not (empty (include "revgate.managesAuth" .))) -}}
 apiVersion: apps/v1
 kind: StatefulSet
