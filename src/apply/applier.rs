@@ -1,7 +1,7 @@
 //! Applies committed log entries.
 //!
-//! Every command passes the same checks in the same order: validation, limits, permissions, the NOSPACE alarm, the
-//! quotas of prefixes. A client without permission therefore gets a permission error even if a quota is exceeded.
+//! Every command passes the same checks in the same order: validation, permissions, limits, the NOSPACE alarm, the
+//! quotas of prefixes. An error therefore tells a client nothing about keys for which it has no permission.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +33,7 @@ use crate::{
     clock::{Clock, SourcedTime},
     config::{Config, QUOTA_DEFAULT_BYTES},
     error::ApiError,
-    members::{FEATURE_LEVEL, Feature, Lineage, Members, NewMember},
+    members::{FEATURE_LEVEL, Feature, Members, NewMember},
     memory::{RESPONSES_BYTES_MAX, SMALL_WRITE_RESPONSE_BYTES},
     metrics::{Metrics, Time},
     mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement, Stamp},
@@ -120,17 +120,6 @@ impl Applier {
             disarmed.into_iter().for_each(|(_, writes)| store.stage(writes));
         }
         self.metrics.set_members(&self.state);
-    }
-
-    /// Sets the lineage if the commands of the entry that is applied next raise the feature level to the one that has it.
-    pub(crate) fn prepare_lineage(&mut self, commands: &[Command], lineage: Lineage) {
-        let raises = |command: &Command| matches!(command.base.request, Some(Request::FeatureLevelSet(level)) if level >= Feature::Lineage.level());
-        if commands.iter().any(raises)
-            && !self.state.members.allows(Feature::Lineage)
-            && lineage.index > self.position.index
-        {
-            self.state.store.stage(vec![self.state.members.set_lineage(lineage)]);
-        }
     }
 
     /// Returns the clock of the member. Apply itself never reads it.
@@ -301,9 +290,6 @@ impl Applier {
             .into());
         }
         validate::check(request)?;
-        let live_keys = |range: &KeyRange| self.state.store.known_and_live_keys(range).1;
-        // The size of stored values is checked later, when they are read.
-        check_work(request, &Sizes { keys_in: &live_keys, value_bytes: &|_| 0 })?;
         if let Request::Authenticate(login) = request {
             return Ok(auth::authenticate(&self.state, position.index, command.header.as_ref(), login)?);
         }
@@ -314,6 +300,9 @@ impl Applier {
             authorize_command(&self.state, &identity, request)?;
             extension.map_or(Ok(()), |extension| authorize_extension(&self.state, &identity, extension))?;
         }
+        let live_keys = |range: &KeyRange| self.state.store.known_and_live_keys(range).1;
+        // The size of stored values is checked later, when they are read.
+        check_work(request, &Sizes { keys_in: &live_keys, value_bytes: &|_| 0 })?;
         if let Some(lease) = extension.and_then(|extension| extension.required) {
             self.state.lessor.check_owner(lease)?;
         }
@@ -400,9 +389,8 @@ impl Applier {
     }
 
     fn txn(&mut self, request: &TxnRequest, extension: Option<&Extension>) -> Result<Applied, Failure> {
-        let compact_revision = self.state.store.compact_revision();
         let mut execution = Execution::begin_limited(&self.state, self.is_awaited).with_extension(extension);
-        let (response, operations) = execution.txn(compact_revision, request)?;
+        let (response, operations) = execution.txn(&self.state.store, request)?;
         execution.check_quotas(&self.state, self.current_time)?;
         self.grant_leases(&execution.take_leases(response.succeeded)?)?;
         let finished = execution.finish();

@@ -149,6 +149,10 @@ fn outdated() -> Failure {
 fn start_copy(state: &ReplicatedState, record: &mut Following, start: &CopyStart) {
     record.release();
     record.copies += 1;
+    // The history comes from etcd, which keeps it.
+    if state.members.compacts_by_default() {
+        state.store.stage(vec![state.members.set_compacts_by_default(false)]);
+    }
     record.gaps_below = record.gaps_below.max(Some(start.compact_revision));
     state.store.set_gaps_below(record.gaps_below);
     // The permissions come before the data, and the new generation fails the reads in progress.

@@ -11,6 +11,7 @@ mod addition;
 mod alarms;
 mod applier;
 mod auth;
+mod beginning;
 mod cluster;
 mod compare;
 mod deletion;
@@ -39,6 +40,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::{
     addition::sum,
+    beginning::EntryFacts,
     deletion::Deletion,
     follow::{is_local, refused_while_following},
     limits::{DELETED_BYTES_MAX, estimate_work},

@@ -39,7 +39,7 @@ pub fn evaluate_read_only(store: &Store, txn: &TxnRequest) -> Result<TxnResponse
     for _ in 0..READ_ATTEMPTS_MAX {
         let revision = store.revision();
         let mut execution = Execution::new(store, View::Read { store, revision }, true);
-        match execution.txn(store.compact_revision(), txn) {
+        match execution.txn(store, txn) {
             Ok(_) if execution.has_dropped_pairs => {
                 return Err(ApiError::LimitExceeded(format!(
                     "its answer has more than {} bytes, which is the most that the memory limit allows: ask for fewer \
@@ -148,11 +148,11 @@ impl<'s> Execution<'s> {
     }
 
     /// Executes a txn. Returns the response and the number of operations, without nested txns.
-    pub(super) fn txn(&mut self, compact_revision: i64, txn: &TxnRequest) -> Result<(TxnResponse, usize), Failure> {
+    pub(super) fn txn(&mut self, store: &Store, txn: &TxnRequest) -> Result<(TxnResponse, usize), Failure> {
         let revision = self.view.revision();
         let Path { succeeded, operations } = Path::choose(&self.view, txn)?;
         self.check_puts(&operations)?;
-        check_ranges(&operations, revision, compact_revision)?;
+        check_ranges(&operations, revision, store)?;
         let mut response = self.branch(&mut succeeded.iter(), txn)?;
         response.header = header(self.view.revision());
         Ok((response, operations.len()))
@@ -301,13 +301,15 @@ impl<'s> Execution<'s> {
 }
 
 /// Checks the revisions that the ranges of a txn request. Must run before any operation executes.
-fn check_ranges(operations: &[&Request], revision: i64, compact_revision: i64) -> Result<(), ApiError> {
+fn check_ranges(operations: &[&Request], revision: i64, store: &Store) -> Result<(), ApiError> {
     for operation in operations {
         let Request::RequestRange(range) = operation else { continue };
         if range.revision > revision {
             return Err(ApiError::FutureRevision);
         }
-        if range.revision > 0 && range.revision < compact_revision {
+        if range.revision > 0
+            && (range.revision < store.compact_revision() || store.jump_over(range.revision).is_some())
+        {
             return Err(ApiError::Compacted);
         }
     }

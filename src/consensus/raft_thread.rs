@@ -173,11 +173,11 @@ pub(super) async fn run(
     let (status, forwarded) = (log.status(), ForwardedBatches::default());
     let on_fatal = Arc::clone(&status);
     store.on_fatal(Box::new(move |error| on_fatal.fail(format!("backend file: {error}"))));
-    let (members, clock) = (Arc::clone(applier.members()), applier.clock());
+    let (members, timekeeper) = (Arc::clone(applier.members()), Timekeeper::new(applier.clock()));
     let last = log.last_position();
     tracing::info!(last_term = last.term, last_index = last.index, "opened the log");
     if options.force_new_cluster {
-        recovery::force_single_voter(log.clone(), member_id).await.map_err(raft_error)?;
+        recovery::force_single_voter(log.clone(), member_id, timekeeper.now()).await.map_err(raft_error)?;
     }
     if members.has_peers() {
         let removed = IncomingName::remove_all(&*disk, &store.path().map_err(raft_error)?);
@@ -205,7 +205,7 @@ pub(super) async fn run(
         status: log.status(),
         peers,
         admission: Admission::new(log.clone(), store.clone()).map_err(ConsensusError::Thread)?,
-        timekeeper: Timekeeper::new(clock),
+        timekeeper,
         heartbeat_interval,
         election_timeout,
         leader,

@@ -33,9 +33,8 @@ use super::{
     },
 };
 use crate::{
-    apply::{Applied, Applier},
+    apply::{Applied, Applier, EntryFacts},
     error::ApiError,
-    members::Lineage,
     metrics::{Metrics, Stage, StageTimes},
     mvcc::{Callback, LogPosition, Store},
     proto::command::Command,
@@ -108,7 +107,9 @@ impl StateMachine {
         if let Some(batch) = batch {
             let mut applier = self.applier.lock();
             applier.set_entry_time(batch.time());
-            applier.prepare_lineage(&commands, Lineage { id: batch.id().max(1), index: position.index });
+            let millis = batch.time().map_or(0, |time| time.millis);
+            let entry = EntryFacts { index: position.index, random: batch.id(), millis };
+            applier.begin_entry(&commands, entry).map_err(io::Error::other)?;
         }
         let apply = self.metrics.stages.of(Stage::Apply).begin();
         let began = apply.began();

@@ -3,7 +3,7 @@
 use super::Core;
 use crate::{
     mvcc::{
-        CompactionProgress, Faults, KeyRange, LogPosition, OpenReads, Position, RangeQuery, ReclaimStatus, Spans,
+        CompactionProgress, Faults, Jump, KeyRange, LogPosition, OpenReads, Position, RangeQuery, ReclaimStatus, Spans,
         StampReader, Store,
     },
     proto::privatepb::LastChanges,
@@ -35,6 +35,8 @@ impl<'a> Figures<'a> {
     delegate! {
         revision() -> i64;
         compact_revision() -> i64;
+        jump_over(revision: i64) -> Option<Jump>;
+        next_change(revision: i64) -> i64;
         durable_position() -> LogPosition;
         used_bytes() -> u64;
         revision_freeing(share: f64, is_memory: bool) -> Option<i64>;

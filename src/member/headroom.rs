@@ -58,8 +58,13 @@ impl Drop for Wanted<'_> {
 }
 
 impl Core {
+    /// Returns the value of `--compact-before-full`, whose default the store has recorded.
+    pub(crate) fn is_set_to_compact(&self) -> bool {
+        self.settings.compacts_before_full.unwrap_or_else(|| self.members.compacts_by_default())
+    }
+
     pub(crate) fn compacts_before_full(&self) -> bool {
-        self.settings.compacts_before_full == Some(true) && !self.members.follow.is_active()
+        self.is_set_to_compact() && !self.members.follow.is_active()
     }
 
     /// Returns the use of the quota, the memory for keys and the disk, with a waiting write of `wanted` bytes.

@@ -25,7 +25,7 @@ impl Core {
 
     /// Returns the size of the history and the flags that limit it, if it is a cause of a full store or disk.
     pub(crate) fn history_advice(&self, is_disk: bool) -> Option<String> {
-        if self.settings.compacts_before_full == Some(true) || self.admit(WorkKind::Expire).is_err() {
+        if self.is_set_to_compact() || self.admit(WorkKind::Expire).is_err() {
             return None;
         }
         let (file, memory) = self.state.store.footprints();

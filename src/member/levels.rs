@@ -2,12 +2,14 @@
 
 use futures_util::future::join_all;
 
-use super::{Caller, Core, WorkKind};
+use super::{Caller, Core, WorkKind, command};
 use crate::{
     apply::refused_while_following,
+    consensus::ProposalCost,
     error::ApiError,
     members::{FEATURE_LEVEL, Feature},
     proto::{
+        command::{Beginning, Command as ExtendedCommand, Extension},
         peerpb::{self as pb, control_request::Request, control_response::Response},
         revgatepb::internal_raft_request::Request as Command,
     },
@@ -65,7 +67,7 @@ impl Core {
     /// Raises the level to the highest one that all members except `leaving` support. Fails if that is below `needed`.
     /// The caller must have confirmed the member list.
     pub(crate) async fn raise_level(&self, needed: u64, leaving: Option<u64>, cause: &str) -> Result<(), ApiError> {
-        let is_new = self.members.is_new_store();
+        let (is_new, is_created) = (self.members.is_new_store(), self.members.is_created_store());
         let (before, mut level) = (self.members.feature_level(), FEATURE_LEVEL);
         if before >= level {
             return Ok(());
@@ -86,7 +88,11 @@ impl Core {
             }
         }
         if level > before {
-            self.propose_own(Command::FeatureLevelSet(level)).await?;
+            let base = command(None, Command::FeatureLevelSet(level));
+            let extension = (is_created && level >= Feature::Beginnings.level())
+                .then(|| Box::new(Extension::of_beginning(Beginning::Created)));
+            self.enter(WorkKind::Control).await?;
+            self.consensus.propose_extended(ExtendedCommand { base, extension }, ProposalCost::default()).await.0?;
             // An older release then names the level, before it fails on an entry that it cannot decode.
             self.flush().await?;
             if is_new {

@@ -122,15 +122,16 @@ impl Core {
         let required_auth_revision = if identity.user.is_empty() { 0 } else { checked_at };
         // Apply would refuse a command without a known user as well. Refusing it here keeps it out of the log.
         self.state.auth.check_user(&identity.user)?;
-        self.check_memory(&request)?;
-        let mut cost = self.cost_of(&request).await?;
-        self.check_kept_values(cost.rewritten_bytes)?;
+        let hide = |error| self.unless_forbidden(error, &identity, &request);
+        self.check_memory(&request).map_err(hide)?;
+        let mut cost = self.cost_of(&request).await.map_err(hide)?;
+        self.check_kept_values(cost.rewritten_bytes).map_err(hide)?;
         let _within_rates = self.admit_to_prefixes(&identity, &request, cost.permit.is_none()).await?;
-        let _space = self.reserve_space(&identity, &request, cost.rewritten_bytes).await?;
+        let _space = self.reserve_space(&identity, &request, cost.rewritten_bytes).await.map_err(hide)?;
         let (is_atomic, deletion) = (self.may_be_atomic(&request), self.state.deletion(&request));
         // A delete that is not atomic takes steps, but a txn does not.
         if is_atomic || self.deleted_keys(&request).is_none() {
-            self.check_deletion(deletion)?;
+            self.check_deletion(deletion).map_err(hide)?;
         }
         cost.rewritten_bytes += deletion.entry_bytes();
         // In a cluster, each member does this when it applies the command.
@@ -150,6 +151,12 @@ impl Core {
             drop(Box::pin(timeout(self.request_timeout, self.flush())).await);
         }
         Ok(UnaryResponse { stages, ..outcome?.into() })
+    }
+
+    /// Returns the error of a limit, or that of a missing permission. A limit would reveal the size of forbidden keys.
+    #[cold]
+    fn unless_forbidden(&self, error: ApiError, identity: &Identity, request: &Request) -> ApiError {
+        apply::authorize_command(&self.state, identity, request).err().unwrap_or(error)
     }
 
     /// Returns true for a put, and for a txn that may contain one.

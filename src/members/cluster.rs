@@ -1,5 +1,5 @@
-//! Records of the bucket `cluster`: the downgrade in progress, the feature level, the secret key for page tokens, and
-//! the quotas. etcd ignores all but the first.
+//! Records of the bucket `cluster`: the downgrade in progress, the feature level, the secret key for page tokens, the
+//! default for compactions, and the quotas. etcd ignores all but the first.
 
 use std::sync::atomic::Ordering;
 
@@ -14,6 +14,7 @@ pub const PAGE_KEY_BYTES: usize = 32;
 
 const DOWNGRADE: &[u8] = b"downgrade";
 const PAGE_KEY: &[u8] = b"revgatePageKey";
+const COMPACTS_BY_DEFAULT: &[u8] = b"revgateCompactsBeforeFull";
 
 /// State of a downgrade, stored as JSON with etcd's field names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,11 +54,24 @@ impl Members {
         is_new.then(|| write(PAGE_KEY, Bytes::copy_from_slice(&secret)))
     }
 
+    /// Returns true if the store has compacted before it is full since its creation, unless a member opts out.
+    pub(crate) fn compacts_by_default(&self) -> bool {
+        self.compacts_by_default.load(Ordering::Acquire)
+    }
+
+    /// Returns the write that stores the default.
+    pub(crate) fn set_compacts_by_default(&self, compacts: bool) -> BucketWrite {
+        self.compacts_by_default.store(compacts, Ordering::Release);
+        let value = compacts.then(|| Bytes::from_static(b"true"));
+        BucketWrite { bucket: buckets::CLUSTER, key: Bytes::from_static(COMPACTS_BY_DEFAULT), value }
+    }
+
     /// Loads the pairs of the bucket `cluster`. Fails if a record cannot be decoded.
     pub fn restore_cluster(&self, stored: &[(Bytes, Bytes)]) -> Result<(), String> {
         self.follow.restore(stored)?;
         self.quotas.restore(stored)?;
-        // A concurrent call must find the lineage as soon as it finds the feature level.
+        // A concurrent call must find the default and the lineage as soon as it finds the feature level.
+        self.compacts_by_default.store(stored.iter().any(|(key, _)| key == COMPACTS_BY_DEFAULT), Ordering::Release);
         for (key, value) in stored.iter().filter(|(key, _)| key == LINEAGE) {
             let lineage = serde_json::from_slice(value);
             self.pasts.write().stored = lineage.map_err(|error| format!("{}: {error}", key.escape_ascii()))?;

@@ -6,7 +6,7 @@ use super::Members;
 use crate::mvcc::{BucketWrite, LogPosition, buckets};
 
 /// Highest feature level of this version. A cluster uses a level only after all members support it.
-pub const FEATURE_LEVEL: u64 = 10;
+pub const FEATURE_LEVEL: u64 = 11;
 
 /// A log entry, stored record or peer message that an older release would misinterpret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub(crate) enum Feature {
     Extensions,
     /// Compressed commands in the log.
     Compression,
+    /// Jumps of the revision, and the record of a store that compacts by default.
+    Beginnings,
 }
 
 impl Feature {
@@ -43,6 +45,7 @@ impl Feature {
             Feature::Spans => 8,
             Feature::Extensions => 9,
             Feature::Compression => 10,
+            Feature::Beginnings => 11,
         }
     }
 }
@@ -66,6 +69,11 @@ impl Members {
     /// Returns true if this process has begun with an empty or a restored store, which has no level yet.
     pub(crate) fn is_new_store(&self) -> bool {
         self.feature_level() == 1 && self.pasts.read().opened_index <= LogPosition::RESTORED.index
+    }
+
+    /// Like [`Members::is_new_store`], but false for a restored store.
+    pub(crate) fn is_created_store(&self) -> bool {
+        self.feature_level() == 1 && self.pasts.read().opened_index == 0
     }
 
     /// Returns true if the cluster may use a feature. A single member may use those that older releases ignore.

@@ -356,7 +356,7 @@ impl BackendThread {
             let old_db = self.shared.db.write().replace(db.clone());
             self.shared.flushed_revision.store(revision, Ordering::Release);
             let new = Revisions::of_file(
-                (contents.index, contents.key_sums, RecentStamps::of_file(&db)),
+                (contents.index, contents.key_sums, RecentStamps::of_file(&db), contents.jumps),
                 revision,
                 contents.last_put,
                 contents.compact_revision,

@@ -71,7 +71,14 @@ impl Store {
         }
         drop(tx);
         let mut to = Position { index: end.index.max(from.index), ..from };
-        if let Ok(count @ 1..) = usize::try_from(end.revision - from.revision) {
+        // A backup has consecutive revisions, so it continues after a jump with a snapshot.
+        let last = match self.next_jump(from.revision) {
+            Some(jump) if jump.from <= from.revision => {
+                return Err(MvccError::Compacted { requested: from.revision + 1, compacted: jump.to });
+            }
+            jump => jump.map_or(end.revision, |jump| jump.from.min(end.revision)),
+        };
+        if let Ok(count @ 1..) = usize::try_from(last - from.revision) {
             let (requested, mut stamps) = (from.revision + 1, self.stamps());
             for set in self.changes_since(requested, count, bytes_max)? {
                 let stamp = stamps.of(set.revision);
@@ -105,7 +112,7 @@ impl Store {
         if self.journal_bytes_after(position).is_some() {
             return Past::Same;
         }
-        if !self.journal_end().covers(position) {
+        if !self.journal_end().covers(position) || self.jump_over(position.revision).is_some() {
             return Past::Other;
         }
         let millis = self.stamps().of(position.revision).map_or(0, |stamp| stamp.millis);

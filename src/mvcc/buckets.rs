@@ -52,6 +52,9 @@ pub const FEATURE_LEVEL: &[u8] = b"revgateFeatureLevel";
 /// Key of the sources of the times of revisions, in the bucket `meta`.
 pub(super) const SPANS: &[u8] = b"revgateSpans";
 
+/// Key of the jumps of the revision, in the bucket `meta`.
+pub(super) const JUMPS: &[u8] = b"revgateJumps";
+
 /// Key of the state from which the store was restored, in the bucket `meta`.
 pub(crate) const ORIGIN: &[u8] = b"revgateOrigin";
 

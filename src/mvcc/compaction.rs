@@ -164,7 +164,8 @@ pub(super) fn request(shared: &Shared, revision: i64, done: Option<Callback>) ->
     if revision > revisions.current {
         return Err(MvccError::Future { requested: revision, current: revisions.current });
     }
-    revisions.compacted = revision;
+    // A target such as "1,000 below the current one" would delete the whole history before a jump.
+    revisions.compacted = revisions.refuse_skipped(revision)?;
     revisions.sums.compact(revision);
     drop(revisions);
     shared.backend.debt.request(revision);

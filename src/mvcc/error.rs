@@ -41,6 +41,12 @@ pub enum MvccError {
     /// The store has reached the highest possible revision.
     #[error("revisions are exhausted: restore a snapshot from before the last revision bump")]
     RevisionsUsedUp,
+    /// The revision leaves no space for a jump.
+    #[error("revision {revision} is too high for a jump: restore an earlier state, or add --keep-revision")]
+    TooHighToJump {
+        /// The revision that the jump must pass.
+        revision: i64,
+    },
     /// The requested revision bump is outside the allowed range.
     #[error("revision {revision} cannot jump ahead by {revisions}: choose a number from 1 to {revisions_max}")]
     BumpTooLarge {

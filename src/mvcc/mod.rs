@@ -29,6 +29,8 @@ mod import;
 mod index;
 mod index_file;
 mod journal;
+mod jumping;
+mod jumps;
 mod key_scan;
 mod key_sort;
 mod key_value;
@@ -75,7 +77,7 @@ pub use error::MvccError;
 pub use hash::KeysHash;
 pub use key_value::{ChangeSet, KeyChange, KeyMeta, KeyValueRef};
 pub use offline::{
-    FileStatus, KeyAudit, KeyUsage, RevisionBump, SpaceUsage, check_bump, file_status, prepare_new_member,
+    FileStatus, JumpPlan, KeyAudit, KeyUsage, RevisionBump, SpaceUsage, check_jump, file_status, prepare_new_member,
     reset_log_position,
 };
 pub use open_reads::{FileSnapshot, OpenRead, OpenReads, ReadKind};
@@ -99,6 +101,7 @@ pub(crate) use self::{
     index::skipped_keys_max,
     index_file::IndexFile,
     journal::{Batch, Position},
+    jumps::Jump,
     last_changes::last_changes,
     offline::{
         rebuild::{

@@ -25,6 +25,7 @@ use super::{
     checksum,
     digest::{Digests, KeySums},
     index::{Index, Part, REVISION_START_BYTES},
+    jumps::Jumps,
     key_scan::{
         IndexMemory, Keys, KeysWanted, PARTS_PER_THREAD_MIN, PROGRESS_LOG_INTERVAL, RESTORE_THREADS_MAX, Verified,
         marked, part_starts, scan_part,
@@ -75,6 +76,7 @@ pub(super) struct Contents {
     pub(super) compact_revision: i64,
     /// Revision of a compaction that was scheduled but not finished.
     pub(super) unfinished_compaction: Option<i64>,
+    pub(super) jumps: Jumps,
     pub(super) key_sums: KeySums,
     pub(super) stored_sums: StoredSums,
     pub(super) digests: Digests,
@@ -197,6 +199,7 @@ pub(super) fn open_known(
         unfinished_compaction: scheduled.filter(|scheduled| Some(*scheduled) > finished),
         index,
         last_put,
+        jumps: Jumps::of_file(&tx)?,
         key_sums,
         stored_sums: StoredSums::new(Sums { blocks, totals }, tx.is_sealed()),
         digests: Digests::read(&tx)?,

@@ -27,6 +27,7 @@ use super::{
     faults::Faults,
     index::{Index, KeyState},
     journal::Journal,
+    jumps::Jumps,
     key_value::stored_key,
     open_reads::ReadRegistry,
     progress::{CompactionProgress, ReclaimStatus},
@@ -54,6 +55,7 @@ pub(super) struct Revisions {
     /// Sums as of the last complete write transaction.
     pub(super) sums: KeySums,
     pub(super) stamps: RecentStamps,
+    pub(super) jumps: Jumps,
     /// Revision of the last complete write transaction.
     pub(super) current: i64,
     /// Revision of the newest put; 0 if the store has none.
@@ -68,7 +70,7 @@ pub(super) struct Revisions {
 impl Revisions {
     /// Creates the state of a file that was just opened, and sets its metrics.
     pub(super) fn of_file(
-        (index, sums, stamps): (Index, KeySums, RecentStamps),
+        (index, sums, stamps, jumps): (Index, KeySums, RecentStamps, Jumps),
         current: i64,
         last_put: i64,
         compacted: i64,
@@ -81,6 +83,7 @@ impl Revisions {
             index,
             sums,
             stamps,
+            jumps,
             recent: RecentChanges::new(current),
             current,
             last_put,
@@ -94,7 +97,8 @@ impl Revisions {
     /// Publishes the number of keys and their memory.
     pub(super) fn publish_sizes(&self, metrics: &Metrics, memory: &MemoryAccount) {
         let (keys, start_bytes) = self.index.live_len_and_start_bytes();
-        metrics.keys_total.set(keys.cast_signed());
+        // The index has the records of all jumps under one key without a name.
+        metrics.keys_total.set(keys.cast_signed() - i64::from(self.jumps.last().is_some()));
         memory.report_stored(Use::Keys, self.index.memory_bytes(), start_bytes);
         metrics.key_memory.set(memory.stored_peak().cast_signed());
     }
@@ -105,8 +109,15 @@ impl Revisions {
             ..=0 => Ok(self.current),
             _ if requested > self.current => Err(MvccError::Future { requested, current: self.current }),
             _ if requested < self.compacted => Err(MvccError::Compacted { requested, compacted: self.compacted }),
-            _ => Ok(requested),
+            _ => self.refuse_skipped(requested),
         }
+    }
+
+    /// Returns a revision, unless a jump has skipped it. Clients treat such a revision like a compacted one.
+    pub(super) fn refuse_skipped(&self, requested: i64) -> Result<i64, MvccError> {
+        self.jumps
+            .over(requested)
+            .map_or(Ok(requested), |jump| Err(MvccError::Compacted { requested, compacted: jump.to }))
     }
 
     /// Returns the revision of a read in progress, or an error if the read took too long.

@@ -94,7 +94,8 @@ impl StampReader<'_> {
         let current = current.min(last);
         let next = self.first_later(millis, oldest.max(after + 1), current)?;
         let (later, compacted) = (self.run_from(next)?, self.store.compact_revision());
-        let is_next_later = next > current || later.as_ref().is_some_and(|run| run.first <= next);
+        let changed = self.store.next_change(next - 1);
+        let is_next_later = changed > current || later.as_ref().is_some_and(|run| run.first <= changed);
         // A restore that skips revisions compacts at a revision without a time.
         let is_before_history = next == compacted && later.as_ref().is_some_and(|run| run.first == next + 1);
         Ok(match next - 1 {

@@ -86,7 +86,7 @@ impl Store {
         let position = contents.restored.position;
         let shared = Arc::new(Shared {
             revisions: RwLock::new(Revisions::of_file(
-                (contents.index, contents.key_sums, RecentStamps::of_file(&db)),
+                (contents.index, contents.key_sums, RecentStamps::of_file(&db), contents.jumps),
                 contents.current_revision,
                 contents.last_put,
                 contents.compact_revision,

@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::{
-    DecodeError, Message,
+    DecodeError, Enumeration, Message,
     encoding::{DecodeContext, WireType, message},
 };
 
@@ -18,7 +18,7 @@ pub(crate) struct Command {
     pub(crate) extension: Option<Box<Extension>>,
 }
 
-/// The parts of a put, a txn or a revocation that etcd's messages cannot express.
+/// The parts of a command that etcd's messages cannot express.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Extension {
     /// Leases that the command creates if it attaches a key to them. Sorted by ID.
@@ -30,6 +30,19 @@ pub(crate) struct Extension {
     /// If set, the command is refused unless this lease exists and has this owner.
     #[prost(message, optional, tag = "3")]
     pub(crate) required: Option<OwnedLease>,
+    /// Only for a rise to feature level 11 or higher.
+    #[prost(enumeration = "Beginning", tag = "4")]
+    pub(crate) beginning: i32,
+}
+
+/// The event with which a rise of the feature level coincides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub(crate) enum Beginning {
+    None = 0,
+    /// The members have begun with empty stores.
+    Created = 1,
+    /// `--force-new-cluster` has removed the other members, which may have had later revisions.
+    Forced = 2,
 }
 
 /// A lease that ends with its last key.
@@ -87,8 +100,15 @@ impl Extension {
         Extension { required: Some(lease), ..Extension::default() }
     }
 
+    pub(crate) fn of_beginning(beginning: Beginning) -> Extension {
+        Extension { beginning: beginning.into(), ..Extension::default() }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.leases.is_empty() && self.additions.is_empty() && self.required.is_none()
+        self.leases.is_empty()
+            && self.additions.is_empty()
+            && self.required.is_none()
+            && self.beginning() == Beginning::None
     }
 
     /// Establishes the order that the lookups need.

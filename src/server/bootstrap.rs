@@ -26,7 +26,7 @@ use crate::{
     disk::{self, Disk, OpenMode},
     error::Reason,
     members::{Member, Members},
-    mvcc::LogPosition,
+    mvcc::{LogPosition, Store},
     proto::peerpb::{
         BootstrapRecord, ControlRequest, ControlResponse, Empty, JoinRequest, control_request::Request,
         control_response::Response, join_request::Repair,
@@ -68,8 +68,7 @@ pub(super) async fn run(
     let local_id = state.members.local_id();
     let own =
         stored.and_then(|record| record.incarnations.get(&local_id).copied()).unwrap_or_else(|| fastrand::u64(..));
-    let mut record =
-        BootstrapRecord { incarnations: [(local_id, own)].into(), data_hash: state.store.hash_keys(0)?.hash };
+    let mut record = BootstrapRecord { incarnations: [(local_id, own)].into(), data_hash: data_hash(&state.store)? };
     file.write(&record).map_err(failed)?;
     // A member that joins would lose its restored data.
     let is_restored = state.store.durable_position() == LogPosition::RESTORED;
@@ -92,6 +91,12 @@ pub(super) async fn run(
     file.write(&record).map_err(failed)?;
     peers.set_bootstrap_record(record);
     Ok(None)
+}
+
+/// Returns a hash of the keys and of a pending jump. Members that disagree on the jump would diverge at their first write.
+fn data_hash(store: &Store) -> Result<u32, ServerError> {
+    let keys = store.hash_keys(0)?.hash;
+    Ok(store.pending_jump().map_or(keys, |jump| crc32c::crc32c_append(keys, &jump.above.to_be_bytes())))
 }
 
 /// Waits until all other members report that they have no cluster. A member that was restored alone must not start

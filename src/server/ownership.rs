@@ -69,7 +69,9 @@ impl DataFile {
         Ok(match mvcc::stored_position(tx)? {
             position if position == LogPosition::default() => DataFile::New,
             LogPosition::RESTORED => DataFile::Restored,
-            position => DataFile::Used { cluster_id, position, revision: mvcc::check_bump(tx, None)?.before },
+            position => {
+                DataFile::Used { cluster_id, position, revision: mvcc::check_jump(tx, mvcc::JumpPlan::Keep)?.before }
+            }
         })
     }
 }

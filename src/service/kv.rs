@@ -33,7 +33,7 @@ use crate::{
     },
     members::PAGE_KEY_BYTES,
     metrics::RangeTimer,
-    mvcc::{KeyHistory, KeyRange, MvccError, RangeCursor, RangeQuery, Selection, Store, selected_ranges},
+    mvcc::{Jump, KeyHistory, KeyRange, MvccError, RangeCursor, RangeQuery, Selection, Store, selected_ranges},
     proto::{
         etcdserverpb::{self as pb, range_request::SortTarget, request_op},
         revgatepb::{PageKeySetRequest, internal_raft_request::Request},
@@ -266,6 +266,11 @@ impl KvService {
     /// Returns the revision of the last compaction; 0 if there was none.
     pub fn compact_revision(&self) -> i64 {
         self.core.figures().compact_revision().max(0)
+    }
+
+    /// Returns the jump that has skipped a revision.
+    pub(crate) fn jump_over(&self, revision: i64) -> Option<Jump> {
+        self.core.figures().jump_over(revision)
     }
 
     /// Returns true if the key was created at this revision. Does not check permissions, so call this only after a put

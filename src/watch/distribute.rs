@@ -16,6 +16,9 @@ impl Engine {
     /// Delivers change sets to the synced watchers that match.
     pub(super) fn distribute(&mut self, mut changes: Vec<ChangeSet>, applied_at: Option<Instant>) {
         changes.retain(|set| set.revision > self.distributed);
+        if changes.last().is_some_and(|last| last.revision - self.distributed > changes.len() as i64) {
+            self.cancel_skipped();
+        }
         if changes.last().is_some_and(|last| last.revision > self.prefetched) && (self.shared.history.is_cold)() {
             self.prefetch(&changes);
         }
@@ -65,6 +68,7 @@ impl Engine {
         if revision <= self.distributed {
             return;
         }
+        self.cancel_skipped();
         let first = self.distributed + 1;
         self.distributed = revision;
         if let Some(recent) = &mut self.recent_changes {

@@ -195,6 +195,10 @@ impl Engine {
             Command::Create { stream, serial, watch_id, from, reads_history, spec, selection } => {
                 let interest = Interest::of(&spec, selection);
                 let Some(slot) = self.create(stream, (watch_id, serial), from, &spec, interest) else { return };
+                // A watch that begins now has the revision before a concurrent jump, which is no lost state.
+                if spec.start_revision > 0 && self.cancel_if_skipped(slot) {
+                    return;
+                }
                 // If the start revision already exists, the watch reads history, even if distribution has not reached
                 // that revision yet. Only a read of history detects that the revision was compacted.
                 if reads_history || from <= self.distributed {

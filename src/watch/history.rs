@@ -8,7 +8,7 @@ use std::{
 use super::event::{CountedEvent, Event};
 use crate::{
     memory::{Charge, MemoryAccount},
-    mvcc::{ChangeSet, KeyChange, MvccError, Revision, Store},
+    mvcc::{ChangeSet, Jump, KeyChange, MvccError, Revision, Store},
     proto::mvccpb,
     sync::Mutex,
 };
@@ -26,6 +26,8 @@ pub(super) struct History {
     /// Returns change sets from a revision on, up to a number of revisions and bytes. Returns at least one if there is
     /// any.
     pub(super) changes_since: Box<ChangesSince>,
+    /// Returns the jump that has skipped a revision.
+    pub(super) jump_over: Box<dyn Fn(i64) -> Option<Jump> + Send + Sync>,
     /// Returns true if a recent read had to wait for the disk.
     pub(super) is_cold: Box<dyn Fn() -> bool + Send + Sync>,
     /// Brings the values that these changes have replaced into the page cache.
@@ -75,7 +77,7 @@ impl LargeEvents {
 
 impl History {
     pub(super) fn new(store: Store) -> History {
-        let [getter, reader, checker, prefetcher] = std::array::from_fn(|_| store.clone());
+        let [getter, reader, jumps, checker, prefetcher] = std::array::from_fn(|_| store.clone());
         History {
             memory: Arc::clone(store.memory()),
             revision: Box::new(move || store.revision()),
@@ -83,6 +85,7 @@ impl History {
             changes_since: Box::new(move |from, revisions_max, bytes_max| {
                 reader.changes_since(from, revisions_max, bytes_max)
             }),
+            jump_over: Box::new(move |revision| jumps.jump_over(revision)),
             is_cold: Box::new(move || checker.is_file_cold()),
             // The read of a value reports any error.
             prefetch_previous: Box::new(move |changes| drop(prefetcher.prefetch_previous(changes))),

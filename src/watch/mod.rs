@@ -27,12 +27,14 @@ mod recent_changes;
 mod report;
 mod schedule;
 mod shared;
+mod skipped;
 mod spec;
 mod stream_queue;
 #[cfg(test)]
 mod tests;
 mod watch_stream;
 
+pub(crate) use self::skipped::SKIPPED_REASON;
 pub use self::{
     delivery::{Delivery, StreamClient},
     event::{Event, EventBatch, ResponseCache},

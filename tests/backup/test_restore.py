@@ -55,14 +55,27 @@ class Restore(Scenario):
         leader = leader_of(members)
         self.assertEqual([until(member.pairs, "the member responds") for member in members], [kept] * 3)
         self.assertGreaterEqual(leader.revision(), last + REVISION_JUMP_MIN)
+        self.assertEqual(leader.pairs(target), kept)
         with self.assertRaisesRegex(Unavailable, "compacted"):
-            leader.pairs(target)
+            leader.pairs(last)
         self.save(leader, "new")
         unchanged, second = self.backup.timelines()
         self.assertEqual(unchanged, first)
         self.assertNotEqual(second["timeline"], first["timeline"])
         self.assertEqual(self.restored_pairs(), leader.pairs())
         self.assertEqual(self.restored_pairs("--timeline", first["timeline"]), abandoned)
+
+    def test_uploads_continue_after_the_jump_of_a_forced_cluster(self) -> None:
+        member = self.started()
+        before = self.save(member, "key", "before")
+        pairs = member.pairs()
+        member.kill()
+        member.command.append("--force-new-cluster")
+        self.assertGreater(self.save(member.run(), "key", "after"), before + REVISION_JUMP_MIN)
+        self.assertEqual((len(self.backup.timelines()), member.metric("revgate_backup_gaps_total")), (1, 0))
+        self.assertEqual((self.restored_pairs(), self.restored_pairs("--revision", before)), (member.pairs(), pairs))
+        self.refused_restore("--revision", before + 1)
+        self.backup.command("verify")
 
     def test_uploads_continue_after_a_restore_to_an_older_revision(self) -> None:
         old = self.started()

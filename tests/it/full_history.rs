@@ -1,15 +1,17 @@
 //! Tests of a store that fills with history, with and without `--compact-before-full`.
 
-use std::{collections::BTreeSet, thread, time::Duration};
+use std::{collections::BTreeSet, process::Command, thread, time::Duration};
 
 use serde_json::{Value, json};
 
 use crate::{
+    files::revgate,
     full_disk::SmallDisk,
     support::{Client, Server, base64, is_omitted, wait_until},
 };
 
 const FLAG: &str = "--compact-before-full";
+const KEEP_ALL: &str = "--compact-before-full=false";
 const QUOTA: &str = "--quota-backend-bytes=4MiB";
 /// Flag for a long request timeout, because a busy machine delays compactions.
 const LONG_TIMEOUT: &str = "--election-timeout=20000";
@@ -34,12 +36,49 @@ fn is_readable(client: &mut Client, revision: usize) -> bool {
 }
 
 #[test]
+fn a_new_store_compacts_by_default_also_after_a_restart_and_a_restore() {
+    if is_omitted() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let [data, file, restored] = ["data", "backup", "restored"].map(|name| dir.path().join(name).display().to_string());
+    let overfill = |data_dir: &str| {
+        let server = Server::start_with(data_dir.as_ref(), &[QUOTA, LONG_TIMEOUT]);
+        (0..100).for_each(|_| put(&mut server.client(), 0, 100_000).unwrap());
+        server
+    };
+    overfill(&data).kill();
+    let server = overfill(&data);
+    assert_eq!(revgate(&["snapshot", "save", &file, &format!("--endpoint=http://{}", server.address())]).0, 0);
+    assert_eq!(revgate(&["snapshot", "restore", &file, "--data-dir", &restored]).0, 0);
+    overfill(&restored);
+}
+
+#[test]
+fn a_store_of_the_last_release_keeps_its_whole_history() {
+    if is_omitted() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/releases/8086ecc/stopped.tar.gz");
+    assert!(Command::new("tar").arg("-xzf").arg(archive).current_dir(&dir).status().unwrap().success());
+    let server = Server::start_with(&dir.path().join("default"), &[QUOTA, "--upgrade-hold=0s"]);
+    let mut client = server.client();
+    client.log_in("root", "password of root");
+    wait_until("the new level", WAIT_MAX, || server.output().contains("raised the feature level").then_some(()));
+    let compacted = client.metric("etcd_debugging_mvcc_compact_revision");
+    let refusal = fill(&mut client, 1).to_string();
+    assert!(refusal.contains("database space exceeded") && refusal.contains(FLAG), "{refusal}");
+    assert_eq!(client.metric("etcd_debugging_mvcc_compact_revision"), compacted);
+}
+
+#[test]
 fn names_the_history_as_the_cause_and_recovers_after_a_restart_with_the_flag() {
     if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start_with(dir.path(), &[QUOTA]);
+    let server = Server::start_with(dir.path(), &[QUOTA, KEEP_ALL]);
     let refusal = fill(&mut server.client(), 1);
     assert_eq!(refusal["message"], "etcdserver: mvcc: database space exceeded");
     for text in [refusal.to_string(), server.client().get("/debug/cluster").unwrap().text()] {
@@ -61,7 +100,7 @@ fn neither_blames_nor_deletes_the_history_if_live_keys_fill_the_store() {
     if is_omitted() {
         return;
     }
-    for flags in [&[QUOTA][..], &[QUOTA, FLAG]] {
+    for flags in [&[QUOTA, KEEP_ALL][..], &[QUOTA]] {
         let dir = tempfile::tempdir().unwrap();
         let server = Server::start_with(dir.path(), flags);
         let mut client = server.client();

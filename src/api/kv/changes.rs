@@ -73,9 +73,12 @@ impl WatchedKeys {
     }
 
     fn spec(&self, since: i64) -> WatchSpec {
+        let next = since.saturating_add(1);
+        // The state before a jump is also the state at its end.
+        let jump = self.watcher.connection.api().services.kv.jump_over(next).filter(|jump| jump.from == since);
         WatchSpec {
             range: KeyRange::new(self.key.clone(), self.range_end.clone()),
-            start_revision: since.saturating_add(1),
+            start_revision: jump.map_or(next, |jump| jump.to),
             prev_kv: self.with_previous,
             progress_notify: false,
             no_put: false,

@@ -17,7 +17,7 @@ pub(super) const RESET_ID: &str = "reset";
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ResumePoint {
     pub(super) revision: i64,
-    /// Time of the revision, in milliseconds since the Unix epoch. A restored store uses revisions a second time.
+    /// Time of the revision, in milliseconds since the Unix epoch. With `--keep-revision`, a restored store uses revisions again.
     millis: Option<u64>,
 }
 
@@ -25,6 +25,8 @@ pub(super) struct ResumePoint {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gap {
     Compacted,
+    /// A jump to this revision has skipped that of the client.
+    Skipped(i64),
     OtherHistory,
 }
 
@@ -55,6 +57,9 @@ impl ResumePoint {
 
     /// Returns the gap, if there is one. Unless `is_stale` is true, the member must have caught up with the leader.
     pub(super) fn gap(self, kv: &KvService, is_stale: bool) -> Option<Gap> {
+        if let Some(jump) = kv.jump_over(self.revision) {
+            return Some(Gap::Skipped(jump.to));
+        }
         let is_ahead = self.revision > kv.revision();
         let stored_millis = || (!is_ahead).then(|| kv.stamps().of(self.revision)).flatten().map(|stamp| stamp.millis);
         let has_other_time = self.millis.is_some() && self.millis != stored_millis();
@@ -69,7 +74,7 @@ impl ResumePoint {
 impl Gap {
     pub(super) fn into_failure(self, kv: &KvService) -> Failure {
         match self {
-            Gap::Compacted => ApiError::Compacted.into(),
+            Gap::Compacted | Gap::Skipped(_) => ApiError::Compacted.into(),
             Gap::OtherHistory => other_history(kv.revision()),
         }
     }

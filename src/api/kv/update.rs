@@ -107,7 +107,8 @@ async fn add(
         let lease = ttl.map(new_lease);
         let put = PutRequest { key: key.clone(), lease: lease.map_or(0, |lease| lease.id), ..Default::default() };
         context.call.record.put(&put);
-        let mut extension = Extension { leases: Vec::from_iter(lease), additions: vec![addition], required: None };
+        let mut extension =
+            Extension { leases: Vec::from_iter(lease), additions: vec![addition], ..Extension::default() };
         let (response, _) = write_if(&mut context, conditions, key, Request::RequestPut(put), &mut extension).await?;
         let entry = response.responses.first().and_then(first_entry).ok_or_else(|| wrong_outcome("addition"))?;
         (entry.value.clone(), entry.mod_revision)

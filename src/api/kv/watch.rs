@@ -237,7 +237,8 @@ impl WatchStream {
             if gap == Gap::OtherHistory {
                 writer.resume_point(text, RESET_ID);
             }
-            writer.reset(text, self.keys.watcher.connection.api().services.kv.compact_revision(), true);
+            let compacted = self.keys.watcher.connection.api().services.kv.compact_revision();
+            writer.reset(text, if let Gap::Skipped(to) = gap { to.max(compacted) } else { compacted }, true);
             self.phase = Phase::Initial { revision: 0, next_key: self.keys.key.clone() };
         } else {
             let changes = self.keys.changes_after(NOW).await?;

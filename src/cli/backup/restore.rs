@@ -12,6 +12,7 @@ use crate::{
         snapshot::{member, member::MemberFlags},
     },
     features::backup::{ExactState, Rebuilt, Target},
+    mvcc::JumpPlan,
     server::offline::{Jump, OfflineError, RestoreOptions, RestoreReport, begin_restore, restore_backup},
 };
 
@@ -31,7 +32,7 @@ pub(in crate::cli) struct RestoreFlags<const LAZY: bool = true> {
 
     /// Restore exactly the state of an earlier restore, which has printed this option. It includes the jump of the revision.
     #[arg(long, value_name = "ID", requires_all = ["revision", "timeline"], value_parser = parse_state)]
-    state: Option<(ExactState, i64)>,
+    state: Option<(ExactState, Jump)>,
 
     #[command(flatten)]
     source: SourceFlags,
@@ -39,12 +40,12 @@ pub(in crate::cli) struct RestoreFlags<const LAZY: bool = true> {
     #[command(flatten)]
     member: MemberFlags,
 
-    /// Keep the revision and the history. Clients that saw later revisions may then miss changes. By default, the
-    /// revision jumps at least 1,000,000,000 above the backup, and the history counts as compacted.
+    /// Continue with the next revision. Clients that saw later ones may then miss changes. By default, the revision
+    /// jumps past all that clients may have seen.
     #[arg(long)]
     keep_revision: bool,
 
-    /// Jump this number of revisions above the highest one in the backup.
+    /// Jump this number of revisions above the highest one in the backup, and compact the history.
     #[arg(
         long, value_name = "REVISIONS", conflicts_with = "keep_revision",
         value_parser = clap::value_parser!(i64).range(1..)
@@ -52,15 +53,14 @@ pub(in crate::cli) struct RestoreFlags<const LAZY: bool = true> {
     bump_revision: Option<i64>,
 }
 
-/// Parses a state without its revision, and the revision after the jump.
-fn parse_state(text: &str) -> Result<(ExactState, i64), &'static str> {
+/// Parses a state without its revision, and the jump.
+fn parse_state(text: &str) -> Result<(ExactState, Jump), &'static str> {
     let parse = || {
-        let [snapshot, index, sum, raised] = Vec::from_iter(text.split('.')).try_into().ok()?;
+        let [snapshot, index, sum, jump] = Vec::from_iter(text.split('.')).try_into().ok()?;
         let (snapshot_index, index, sum) = (snapshot.parse().ok()?, index.parse().ok()?, sum.parse().ok()?);
-        Some((
-            ExactState { revision: 0, snapshot_index, index, sum },
-            raised.parse().ok().filter(|raised| *raised > 0)?,
-        ))
+        let revision = jump.parse().ok().filter(|revision| *revision > 0)?;
+        let jump = if jump.starts_with('+') { Jump::AtStart(Some(revision)) } else { Jump::To(revision) };
+        Some((ExactState { revision: 0, snapshot_index, index, sum }, jump))
     };
     parse().ok_or("expected the value that the first restore has printed")
 }
@@ -76,10 +76,10 @@ fn restore(flags: &RestoreFlags) -> Result<(), (String, u8)> {
     begin_restore(&options).map_err(failed)?;
     let reader = flags.source.open(&flags.url).map_err(usage)?;
     let (target, jump) = match flags.state.zip(flags.revision) {
-        Some(((state, raised), revision)) => (Target::Exact(ExactState { revision, ..state }), Jump::To(raised)),
+        Some(((state, jump), revision)) => (Target::Exact(ExactState { revision, ..state }), jump),
         None => (
             source::target(&reader, flags.revision, flags.at.as_deref()).map_err(usage)?,
-            if flags.keep_revision { Jump::None } else { flags.bump_revision.map_or(Jump::Default, Jump::By) },
+            if flags.keep_revision { Jump::None } else { flags.bump_revision.map_or(Jump::AtStart(None), Jump::By) },
         ),
     };
     let selection = reader.select(flags.source.timeline, target).map_err(|error| failed(error.into()))?;
@@ -94,11 +94,13 @@ fn restore(flags: &RestoreFlags) -> Result<(), (String, u8)> {
 }
 
 fn to_text(options: &RestoreOptions, rebuilt: &Rebuilt, report: &RestoreReport) -> String {
-    let (ExactState { revision, snapshot_index, index, sum }, raised) = (rebuilt.state, report.revisions.after);
-    let same = format!(
-        "--timeline {} --revision {revision} --state {snapshot_index}.{index}.{sum}.{raised}",
-        rebuilt.timeline
-    );
+    let ExactState { revision, snapshot_index, index, sum } = rebuilt.state;
+    let jump = match report.jump {
+        JumpPlan::AtStart { above } => format!("+{above}"),
+        JumpPlan::Keep | JumpPlan::Bump(_) => report.revisions.after.to_string(),
+    };
+    let same =
+        format!("--timeline {} --revision {revision} --state {snapshot_index}.{index}.{sum}.{jump}", rebuilt.timeline);
     let encryption = if rebuilt.is_encrypted { ", and --backup-recipient" } else { "" };
     format!("restored {} into {}\n", source::describe(rebuilt), options.data_dir.display())
         + &member::to_text(options, report, &format!("the other members with {same}"))

@@ -36,7 +36,7 @@ pub(in crate::cli) enum Update {
     Connected,
     /// All changes of one or more revisions.
     Changed(Vec<Change>),
-    /// A compaction has removed changes that were not returned. The watch continues at the current revision, unless the
+    /// A compaction or a restore has removed changes. The watch continues at the current revision, unless the
     /// caller selects another one with [`Changes::skip_to`].
     Gap {
         /// Revision up to which all changes were returned.
@@ -146,7 +146,9 @@ impl<'a> Changes<'a> {
                 Ok(Ok(None)) => {
                     self.recover(ClientError::InvalidResponse("the watch has ended before it began".into()))?
                 }
-                Ok(Err(WatchError::Compacted(oldest))) => {
+                // The state before a jump is also the state at its end.
+                Ok(Err(WatchError::Skipped { from, to })) if from == self.next_revision - 1 => self.skip_to(to),
+                Ok(Err(WatchError::Compacted(oldest) | WatchError::Skipped { to: oldest, .. })) => {
                     let seen = self.revision();
                     (self.connection, self.next_revision) = (None, 0);
                     return Ok(Update::Gap { seen, oldest });

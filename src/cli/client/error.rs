@@ -11,6 +11,8 @@ use crate::{api::ClientTls, cli::output::terminal};
 pub(in crate::cli) enum WatchError {
     #[error("changes are only available from revision {0} on, because the history was compacted")]
     Compacted(i64),
+    #[error("a restore has discarded the revisions after {from}, and the store has continued at revision {to}")]
+    Skipped { from: i64, to: i64 },
     #[error(transparent)]
     Client(#[from] ClientError),
 }

@@ -11,7 +11,10 @@ use super::{
     plain_watch::PlainWatch,
     socket::Socket,
 };
-use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion};
+use crate::{
+    proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
+    watch::SKIPPED_REASON,
+};
 
 /// A stream of messages from one connection.
 #[derive(Debug)]
@@ -67,7 +70,10 @@ impl WatchStream {
         match (response.canceled, response.compact_revision) {
             (false, 0) => Ok(Some(response)),
             (_, 0) => Err(failure::of_cancellation(response.cancel_reason).into()),
-            (_, compact_revision) => Err(WatchError::Compacted(compact_revision)),
+            (_, to) => match response.cancel_reason.strip_prefix(SKIPPED_REASON).and_then(|from| from.parse().ok()) {
+                Some(from) => Err(WatchError::Skipped { from, to }),
+                None => Err(WatchError::Compacted(to)),
+            },
         }
     }
 }

@@ -9,7 +9,9 @@ use clap::{
 
 use crate::{
     cli::serve::{settings, urls},
+    mvcc::JumpPlan,
     server::offline::{RestoreOptions, RestoreReport},
+    shell::quote,
 };
 
 /// Flags for the new member. Those that etcdutl has too have the same names.
@@ -41,7 +43,7 @@ pub(in crate::cli) struct MemberFlags<const LAZY: bool = true> {
 }
 
 impl MemberFlags {
-    /// Returns the options for a restore from `file`, with all checks and without a bump.
+    /// Returns the options for a restore from `file`, with all checks and without a jump.
     pub(in crate::cli) fn options(&self, file: PathBuf) -> Result<RestoreOptions, String> {
         let invalid = |flag: &'static str| move |problem: String| format!("--{flag}: {problem}");
         settings::check_name(&self.name).map_err(invalid("name"))?;
@@ -60,7 +62,7 @@ impl MemberFlags {
             name: self.name.clone(),
             members,
             cluster_token: self.initial_cluster_token.clone(),
-            bump: None,
+            jump: JumpPlan::Keep,
             skip_hash_check: false,
             skip_log_check: false,
         })
@@ -71,8 +73,12 @@ impl MemberFlags {
 pub(in crate::cli) fn to_text(options: &RestoreOptions, report: &RestoreReport, others: &str) -> String {
     let revisions = &report.revisions;
     let mut text = format!("revision: {}", revisions.before);
-    if revisions.before != revisions.after {
-        text += &format!(", raised to {}; all earlier revisions are marked as compacted", revisions.after);
+    match report.jump {
+        JumpPlan::Keep => {}
+        JumpPlan::AtStart { .. } => text += ", which jumps at the first start; the history stays readable",
+        JumpPlan::Bump(_) => {
+            text += &format!(", raised to {}; all earlier revisions are marked as compacted", revisions.after);
+        }
     }
     text += &format!("\nmember {:x} of cluster {:x}\n", report.member_id, report.cluster_id);
     if report.alarms > 0 {
@@ -81,7 +87,7 @@ pub(in crate::cli) fn to_text(options: &RestoreOptions, report: &RestoreReport, 
     if options.members.len() > 1 {
         return text + &format!("next, restore {others}, and start all members as in docs/cluster.md\n");
     }
-    let name = if options.name == "default" { String::new() } else { format!(" --name {}", options.name) };
-    let wal_dir = options.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}", dir.display())).unwrap_or_default();
-    text + &format!("next, run: revgate serve --data-dir {}{wal_dir}{name}\n", options.data_dir.display())
+    let name = if options.name == "default" { String::new() } else { format!(" --name {}", quote(&options.name)) };
+    let wal_dir = options.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}", quote(dir))).unwrap_or_default();
+    text + &format!("next, run: revgate serve --data-dir {}{wal_dir}{name}\n", quote(&options.data_dir))
 }

@@ -8,6 +8,7 @@ use super::member::{self, MemberFlags};
 use crate::{
     cli::output::{self, EXIT_FAILED, EXIT_USAGE, progress::Bar},
     disk::{Disk, RealDisk},
+    mvcc::JumpPlan,
     server::offline::{RestoreOptions, RestoreReport, input_name, restore_file},
 };
 
@@ -24,12 +25,16 @@ pub(in crate::cli) struct RestoreFlags<const LAZY: bool = true> {
     #[arg(long, value_name = "DIR", conflicts_with = "skip_log_check")]
     source_wal_dir: Option<PathBuf>,
 
-    /// Number of revisions to skip, so that clients that saw newer revisions than the file contains never see a
-    /// revision twice.
+    /// Continue with the next revision, for a move from etcd. By default, the revision jumps past all that clients may
+    /// have seen.
+    #[arg(long, conflicts_with = "bump_revision")]
+    keep_revision: bool,
+
+    /// Jump by this fixed number of revisions, as etcdutl does.
     #[arg(long, value_name = "REVISIONS", requires = "mark_compacted", value_parser = clap::value_parser!(i64).range(1..))]
     bump_revision: Option<i64>,
 
-    /// Mark all revisions up to the new one as compacted, so that watches learn that they missed some.
+    /// Compact the history before the fixed jump.
     #[arg(long, requires = "bump_revision")]
     mark_compacted: bool,
 
@@ -61,9 +66,10 @@ pub(super) fn run(flags: &RestoreFlags) -> ExitCode {
 }
 
 fn options(flags: &RestoreFlags) -> Result<RestoreOptions, String> {
+    let by_default = if flags.keep_revision { JumpPlan::Keep } else { JumpPlan::AtStart { above: 0 } };
     Ok(RestoreOptions {
         source_wal_dir: flags.source_wal_dir.clone(),
-        bump: flags.bump_revision,
+        jump: flags.bump_revision.map_or(by_default, JumpPlan::Bump),
         skip_hash_check: flags.skip_hash_check,
         skip_log_check: flags.skip_log_check,
         ..flags.member.options(flags.file.clone())?
@@ -83,5 +89,5 @@ fn to_text(options: &RestoreOptions, report: &RestoreReport) -> String {
     };
     let data_dir = options.data_dir.display();
     format!("restored {} into {data_dir}. {checked}{log}\n", input_name(&options.file).display())
-        + &member::to_text(options, report, "the same file for the other members")
+        + &member::to_text(options, report, "the same file with the same options for the other members")
 }

@@ -9,7 +9,9 @@ use tokio::time;
 use super::{files::Keys, origin::Origin};
 use crate::{
     cli::{
-        client::{Change, Changes, Client, ClientError, Update, despite_outage},
+        client::{
+            Change, Changes, Client, ClientError, Update, WatchError, WatchStream, despite_outage, watch_request,
+        },
         keys::{Pages, Target},
     },
     proto::etcdserverpb::RangeRequest,
@@ -115,9 +117,26 @@ impl Reader<'_> {
         let past = RangeRequest { revision: origin.revision, count_only: true, ..self.target.request() };
         match self.repeat(async || self.client.range(&past).await).await {
             Ok(response) => Ok(response.count > 0),
-            // After a compaction, only the ID and the revision remain of a history.
-            Err(error) if error.has_lost_revision() => Ok(error.is_compacted()),
+            // After a compaction, only the ID, the revision and the jumps remain of a history.
+            Err(error) if error.is_compacted() => self.repeat(async || self.is_compacted(origin.revision).await).await,
+            Err(error) if error.has_lost_revision() => Ok(false),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Returns true if the store has compacted a revision, and false if it has never had it. A read refuses both alike,
+    /// but a watch names the reason.
+    async fn is_compacted(&self, revision: i64) -> Result<bool, ClientError> {
+        let mut stream = WatchStream::open(self.client, &[watch_request(self.target.range(), revision)]).await?;
+        loop {
+            match stream.next().await {
+                Ok(Some(response)) if response.created => {}
+                Err(WatchError::Compacted(_)) => return Ok(true),
+                Err(WatchError::Skipped { .. }) => return Ok(false),
+                Err(WatchError::Client(error)) => return Err(error),
+                // A member that lags has not applied the compaction yet.
+                Ok(_) => return Err(ClientError::Socket("the watch has not confirmed the compaction".into())),
+            }
         }
     }
 

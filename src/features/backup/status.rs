@@ -204,11 +204,20 @@ impl Backup {
 
     /// Records that the changes between two positions cannot be uploaded.
     pub(super) fn add_gap(&self, from: Position, to: Position, cause: &str) {
+        self.fall_behind(Task::Snapshots);
         let (first_revision, last_revision) = (from.revision + 1, to.revision);
+        // A jump loses no change, and the next snapshot has the history from its end on.
+        if self
+            .core
+            .figures()
+            .jump_over(first_revision)
+            .is_some_and(|jump| jump.to >= self.core.figures().compact_revision())
+        {
+            return;
+        }
         tracing::warn!(first_revision, last_revision, cause, "backup has a gap, closing it with a new snapshot");
         self.core.metrics.backup_gaps.inc();
         self.progress.lock().gap = Some((first_revision, last_revision, Instant::now()));
-        self.fall_behind(Task::Snapshots);
     }
 
     pub(super) fn publish_lag(&self) {

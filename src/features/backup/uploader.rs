@@ -83,7 +83,7 @@ impl Uploader<'_> {
         let (mut due, mut marker_due) = (Instant::now(), Instant::now());
         self.session = None;
         // Compactions wait for uploads, so the changes of one interval must not fill a small quota.
-        let quota = self.core.quota.bytes_max.filter(|_| self.core.settings.compacts_before_full == Some(true));
+        let quota = self.core.quota.bytes_max.filter(|_| self.core.is_set_to_compact());
         let due_bytes = (quota.unwrap_or(u64::MAX) / 8).min(self.upload_bytes() as u64);
         loop {
             let status = self.core.consensus.status();

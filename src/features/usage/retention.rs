@@ -42,7 +42,9 @@ impl Retention {
             AutoCompaction::Off => RECENT,
             AutoCompaction::Periodic(time) => time,
             AutoCompaction::Revision(count) => {
-                return cutoff(core.figures().revision().unsigned_abs(), count.unsigned_abs()).cast_signed();
+                let old = cutoff(core.figures().revision().unsigned_abs(), count.unsigned_abs()).cast_signed();
+                // The revisions inside a jump do not count, so the history before it may be recent.
+                return if core.figures().jump_over(old).is_some() { 0 } else { old };
             }
         };
         let millis = cutoff(core.unix_millis(), u64::try_from(kept.as_millis()).unwrap_or(u64::MAX));
@@ -74,10 +76,7 @@ impl Retention {
     pub(super) fn publish(&self, core: &Core) {
         core.metrics.history_age.set(self.history_age_secs(core).cast_signed());
         // `increase` misses the first count of a series that did not exist before.
-        for limit in [Limit::Quota, Limit::Memory, Limit::Disk]
-            .iter()
-            .filter(|_| core.settings.compacts_before_full == Some(true))
-        {
+        for limit in [Limit::Quota, Limit::Memory, Limit::Disk].iter().filter(|_| core.is_set_to_compact()) {
             for is_recent in [false, true] {
                 core.metrics.limit_compactions.with_label_values(&[limit.name(), count_label(is_recent)]);
             }

@@ -9,6 +9,6 @@ mod status;
 mod usage;
 
 pub use audit::KeyAudit;
-pub use new_member::{RevisionBump, check_bump, prepare_new_member, reset_log_position};
+pub use new_member::{JumpPlan, RevisionBump, check_jump, prepare_new_member, reset_log_position};
 pub use status::{FileStatus, file_status};
 pub use usage::{KeyUsage, SpaceUsage};

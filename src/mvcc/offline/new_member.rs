@@ -1,11 +1,13 @@
 //! Prepares a file for a new member, like etcd's `etcdutl snapshot restore`.
 //!
-//! Keys, history, leases and users stay. The log position and the members of the old cluster are removed. Optionally,
-//! revisions jump ahead: clients may have seen newer revisions than the file contains, and these revisions must not be
-//! used again. All revisions up to the new one then count as compacted, so watches that continue from one of them get
-//! an error.
+//! Keys, history, leases and users stay. The log position and the members of the old cluster are removed, and the jump
+//! of the revision is made or recorded.
 
-use super::super::{LogPosition, MvccError, Revision, buckets, restore};
+use super::super::{
+    LogPosition, MvccError, Revision, buckets,
+    jumps::{Jump, Jumps, PendingJump, RANDOM_JUMP_MAX},
+    restore,
+};
 use crate::bolt;
 
 /// Highest revision after a bump. Leaves half of all possible revisions for later writes.
@@ -13,6 +15,20 @@ const BUMPED_REVISION_MAX: i64 = i64::MAX / 2;
 
 /// Key in bucket `meta` that contains the voters of the old cluster.
 const CONF_STATE: &[u8] = b"confState";
+
+/// The way in which a restored store avoids revisions that clients have seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JumpPlan {
+    /// The store continues with the next revision.
+    Keep,
+    /// The first leader chooses the jump.
+    AtStart {
+        /// The highest revision that the original is known to have had; 0 for that of the file.
+        above: i64,
+    },
+    /// The store skips this number of revisions, and compacts its history, as with etcdutl.
+    Bump(i64),
+}
 
 /// Newest revision of a file before and after it was prepared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,11 +39,12 @@ pub struct RevisionBump {
     pub after: i64,
 }
 
-/// Prepares the file for a new member, in one commit. If `bump` is set, skips this many revisions. Keeps the alarms.
-pub fn prepare_new_member(db: &bolt::Db, bump: Option<i64>) -> Result<RevisionBump, MvccError> {
+/// Prepares the file for a new member, in one commit. Keeps the alarms.
+pub fn prepare_new_member(db: &bolt::Db, plan: JumpPlan) -> Result<RevisionBump, MvccError> {
     restore::prepare(db)?;
     let tx = db.read()?;
-    let revisions = check_bump(&tx, bump)?;
+    let revisions = check_jump(&tx, plan)?;
+    let mut jumps = Jumps::of_file(&tx)?;
     let mut members: Vec<(&'static [u8], Vec<u8>)> = Vec::new();
     for name in [buckets::MEMBERS, buckets::MEMBERS_REMOVED] {
         let Some(bucket) = tx.bucket(name)? else { continue };
@@ -47,13 +64,19 @@ pub fn prepare_new_member(db: &bolt::Db, bump: Option<i64>) -> Result<RevisionBu
     for (bucket, key) in &members {
         tx.delete(bucket, key)?;
     }
-    if bump.is_some() {
+    jumps.pending = None;
+    if let JumpPlan::AtStart { above } = plan {
+        jumps.pending = Some(PendingJump { from: revisions.before, above: above.max(revisions.before) });
+    }
+    if let JumpPlan::Bump(_) = plan {
+        jumps.add(Jump { from: revisions.before, to: revisions.after });
         // Write a revision without a change, and the mark of a scheduled compaction. etcdutl writes the same, so the
         // same bump gives the same hash of the keys.
         let revision = Revision { main: revisions.after, sub: 0 }.encode();
         tx.put(buckets::KEY, &revision, &[])?;
         tx.put(buckets::META, buckets::SCHEDULED_COMPACTION, &revision)?;
     }
+    tx.put(buckets::META, buckets::JUMPS, &jumps.encode())?;
     tx.commit()?;
     Ok(revisions)
 }
@@ -66,11 +89,19 @@ pub fn reset_log_position(tx: &mut bolt::WriteTx) -> Result<(), bolt::BoltError>
     tx.put(buckets::META, buckets::TERM, &term.to_be_bytes())
 }
 
-/// Returns the newest revision before and after a bump. Refuses a bump that would leave too few revisions for later
+/// Returns the newest revision before and after a bump. Refuses a jump that would leave too few revisions for later
 /// writes.
-pub fn check_bump(tx: &bolt::ReadTx, bump: Option<i64>) -> Result<RevisionBump, MvccError> {
+pub fn check_jump(tx: &bolt::ReadTx, plan: JumpPlan) -> Result<RevisionBump, MvccError> {
     let before = restore::newest_revision(tx)?;
-    let Some(revisions) = bump else { return Ok(RevisionBump { before, after: before }) };
+    let revisions = match plan {
+        JumpPlan::AtStart { above }
+            if above.max(before).saturating_add_unsigned(RANDOM_JUMP_MAX) > BUMPED_REVISION_MAX =>
+        {
+            return Err(MvccError::TooHighToJump { revision: above.max(before) });
+        }
+        JumpPlan::Keep | JumpPlan::AtStart { .. } => return Ok(RevisionBump { before, after: before }),
+        JumpPlan::Bump(revisions) => revisions,
+    };
     let after = before.checked_add(revisions).filter(|after| revisions > 0 && *after <= BUMPED_REVISION_MAX);
     let revisions_max = BUMPED_REVISION_MAX.saturating_sub(before);
     let after = after.ok_or(MvccError::BumpTooLarge { revision: before, revisions, revisions_max })?;

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::super::{
-    KeyRange, KeyValueRef, MvccError, Revision, Spans, Window, buckets, checksum, restore,
+    KeyRange, KeyValueRef, MvccError, Revision, Spans, Window, buckets, checksum,
+    jumps::Jumps,
+    restore,
     stamps::{self, RecentStamps, StampRun},
     tables::Tables,
 };
@@ -19,11 +21,13 @@ use crate::{
 /// Maximum number of records that one commit deletes.
 const TRUNCATED_RECORDS_MAX: usize = 10_000;
 
-/// Returns the oldest revision that a file can go back to, and the first stored time from there on.
+/// Returns the oldest revision that a file can go back to, and the first stored time from there on. The states before a
+/// jump belong to the backup of the original.
 pub(crate) fn history_start(tx: &bolt::ReadTx) -> Result<(i64, Option<u64>), MvccError> {
     let marks = [buckets::SCHEDULED_COMPACTION, buckets::FINISHED_COMPACTION];
     let [scheduled, finished] = marks.map(|name| restore::compaction_mark(tx, name));
-    let revision = scheduled?.max(finished?).unwrap_or(1).max(1);
+    let jumped = Jumps::of_file(tx)?.last().map(|jump| jump.to);
+    let revision = scheduled?.max(finished?).max(jumped).unwrap_or(1).max(1);
     let run = stamps::record_from(tx, revision)?.into_iter().find(|run| run.last >= revision);
     Ok((revision, run.map(|run| run.stamp.millis)))
 }

@@ -27,7 +27,7 @@ use crate::{
     lease::Lessor,
     metrics::Metrics,
     mvcc,
-    mvcc::{RevisionBump, StoreOptions, buckets},
+    mvcc::{JumpPlan, RevisionBump, StoreOptions, buckets},
     server::{
         engine::MAP_BYTES_MIN,
         error::ServerError,
@@ -56,8 +56,7 @@ pub(crate) struct RestoreOptions {
     /// All members of the new cluster, including the one with this name.
     pub(crate) members: InitialCluster,
     pub(crate) cluster_token: String,
-    /// Number of revisions to skip, if any.
-    pub(crate) bump: Option<i64>,
+    pub(crate) jump: JumpPlan,
     /// True to skip the check of the hash, or of the structure if the file has no hash.
     pub(crate) skip_hash_check: bool,
     /// True to restore a data file of etcd without comparing it with etcd's log.
@@ -71,6 +70,7 @@ pub(crate) struct RestoreReport {
     pub(crate) cluster_id: u64,
     /// Revisions before and after the restore.
     pub(crate) revisions: RevisionBump,
+    pub(crate) jump: JumpPlan,
     /// True if the file is a snapshot with a hash.
     pub(crate) has_hash: bool,
     /// True if the file was compared with the log of etcd, and contains all its writes.
@@ -94,7 +94,7 @@ pub(crate) fn restore_file(
     if !matches_log && !options.skip_log_check {
         etcd_source::warn_about_own_log(&**disk, &input)?;
     }
-    mvcc::check_bump(&input.tx, options.bump)?;
+    mvcc::check_jump(&input.tx, options.jump)?;
     if !options.skip_hash_check {
         input.check_hash()?;
         if !input.has_hash {
@@ -114,7 +114,7 @@ pub(crate) fn restore_file(
     }
     let copy = |path: &Path| {
         let file = disk.open(path, OpenMode::CreateNew).map_err(failed(path, "create"))?;
-        input.copy_to(&*file, path, progress).map(|()| ((), options.bump, Origin::of_file(&input.tx)))
+        input.copy_to(&*file, path, progress).map(|()| ((), options.jump, Origin::of_file(&input.tx)))
     };
     match build(disk, options, copy) {
         Ok(((), report)) => Ok(RestoreReport { has_hash: input.has_hash, matches_log, ..report }),
@@ -164,12 +164,11 @@ fn check_structure(input: &InputFile, path: &Path) -> Result<(), OfflineError> {
     })
 }
 
-/// Creates the data dir. `write` creates the data file, and returns a result, the number of revisions to skip, and
-/// the origin of the file.
+/// Creates the data dir. `write` creates the data file, and returns a result, the jump, and the origin of the file.
 pub(super) fn build<T>(
     disk: &Arc<dyn Disk>,
     options: &RestoreOptions,
-    write: impl FnOnce(&Path) -> Result<(T, Option<i64>, Option<Origin>), OfflineError>,
+    write: impl FnOnce(&Path) -> Result<(T, JumpPlan, Option<Origin>), OfflineError>,
 ) -> Result<(T, RestoreReport), OfflineError> {
     // The directory `member` must not exist before the restore is complete.
     let member_dir = layout::resolve(&options.data_dir.join(MEMBER_DIR));
@@ -182,8 +181,8 @@ pub(super) fn build<T>(
         create_store_dir(&**disk, &options.data_dir, dir).map_err(failed(dir, "create"))?;
     }
     let db_path = snap_dir.join("db");
-    let (written, bump, origin) = write(&db_path)?;
-    let report = prepare(disk, &db_path, (bump, origin), options)?;
+    let (written, jump, origin) = write(&db_path)?;
+    let report = prepare(disk, &db_path, (jump, origin), options)?;
     let file = disk.open(&db_path, OpenMode::ReadWrite).map_err(failed(&db_path, "open"))?;
     file.sync_all().map_err(failed(&db_path, "sync"))?;
     for dir in [&snap_dir, unfinished] {
@@ -199,11 +198,11 @@ pub(super) fn build<T>(
 fn prepare(
     disk: &Arc<dyn Disk>,
     db_path: &Path,
-    (bump, origin): (Option<i64>, Option<Origin>),
+    (jump, origin): (JumpPlan, Option<Origin>),
     options: &RestoreOptions,
 ) -> Result<RestoreReport, OfflineError> {
     let db = Db::open(Arc::clone(disk), db_path, &bolt::Options { map_bytes_max: MAP_BYTES_MIN })?;
-    let revisions = mvcc::prepare_new_member(&db, bump)?;
+    let revisions = mvcc::prepare_new_member(&db, jump)?;
     origin.iter().try_for_each(|origin| origin.store(&db))?;
     let (member_id, cluster_id) = identity::create(&db, &options.name, &options.members, &options.cluster_token)?;
     let tx = db.read()?;
@@ -220,7 +219,7 @@ fn prepare(
         reason: error.to_string(),
     })?;
     db.close()?;
-    Ok(RestoreReport { member_id, cluster_id, revisions, has_hash: false, matches_log: false, alarms })
+    Ok(RestoreReport { member_id, cluster_id, revisions, jump, has_hash: false, matches_log: false, alarms })
 }
 
 /// Checks that a member can start with the file, by loading it in the same way.

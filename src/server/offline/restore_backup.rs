@@ -11,7 +11,7 @@ use crate::{
     disk::{Disk, RealDisk, UnnamedFile, UnsyncedDisk, create_store_dir},
     features::backup::{BackupError, Progress, Reader, Rebuilt, Selection},
     mvcc,
-    mvcc::KeyRange,
+    mvcc::{JumpPlan, KeyRange},
     proto::mvccpb::KeyValue,
     server::{
         engine::MAP_BYTES_MIN,
@@ -20,9 +20,6 @@ use crate::{
     },
 };
 
-/// The default jump ends at a multiple of this, and passes the backup by at least as much. Members that are restored one
-/// after the other thus get the same revision, even if the backup still grows.
-const JUMP_REVISIONS: i64 = 1_000_000_000;
 /// Maximum size of the keys that [`read_backup`] returns, in bytes.
 const READ_KEYS_BYTES_MAX: usize = 1 << 30;
 
@@ -31,7 +28,8 @@ const READ_KEYS_BYTES_MAX: usize = 1 << 30;
 pub(crate) enum Jump {
     /// The restored one, with its history.
     None,
-    Default,
+    /// The first leader chooses one above this revision, or above the highest one in the backup.
+    AtStart(Option<i64>),
     /// This number of revisions above the highest one in the backup.
     By(i64),
     /// The revision that an earlier restore has chosen.
@@ -49,7 +47,7 @@ pub(crate) fn begin_restore(options: &RestoreOptions) -> Result<(), OfflineError
     })
 }
 
-/// Completes a data dir after [`begin_restore`]. `options.bump` is replaced. A failure or a kill leaves no files.
+/// Completes a data dir after [`begin_restore`]. `options.jump` is replaced. A failure or a kill leaves no files.
 pub(crate) fn restore_backup(
     (reader, selection): (&Reader, &Selection),
     (options, jump): (&RestoreOptions, Jump),
@@ -60,14 +58,15 @@ pub(crate) fn restore_backup(
     build(&disk, options, |path| {
         let rebuilt = reader.rebuild(selection, (&disk, path), progress)?;
         let highest = selection.highest_revision.max(rebuilt.revision);
-        let revision = match jump {
-            Jump::None => rebuilt.revision,
-            Jump::Default => (highest / JUMP_REVISIONS + 2).saturating_mul(JUMP_REVISIONS),
-            Jump::By(revisions) => highest.saturating_add(revisions),
-            Jump::To(revision) => revision,
+        let plan = match jump {
+            Jump::None => JumpPlan::Keep,
+            Jump::AtStart(above) => JumpPlan::AtStart { above: above.unwrap_or(highest) },
+            Jump::By(revisions) => JumpPlan::Bump(highest.saturating_add(revisions) - rebuilt.revision),
+            Jump::To(revision) if revision == rebuilt.revision => JumpPlan::Keep,
+            Jump::To(revision) => JumpPlan::Bump(revision - rebuilt.revision),
         };
-        let (bump, origin) = (Some(revision - rebuilt.revision).filter(|bump| *bump != 0), rebuilt.origin());
-        Ok((rebuilt, bump, Some(origin)))
+        let origin = rebuilt.origin();
+        Ok((rebuilt, plan, Some(origin)))
     })
 }
 

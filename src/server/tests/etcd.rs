@@ -102,7 +102,7 @@ fn restore_options(file: &Path, data_dir: &Path) -> RestoreOptions {
         name: "default".into(),
         members: config(data_dir).initial_cluster,
         cluster_token: "etcd-cluster".into(),
-        bump: None,
+        jump: crate::mvcc::JumpPlan::Keep,
         skip_hash_check: false,
         skip_log_check: false,
     }

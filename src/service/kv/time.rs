@@ -27,7 +27,7 @@ impl KvService {
 
     /// Returns the limits of `revision` as the state at a time.
     pub(crate) fn doubt_at(&self, millis: u64, revision: i64) -> Doubt {
-        let next_millis = self.stamps().of(revision + 1).map_or(0, |stamp| stamp.millis);
+        let next_millis = self.stamps().of(self.core.figures().next_change(revision)).map_or(0, |stamp| stamp.millis);
         self.core.figures().spans().doubt(millis).with_lead(next_millis, self.unix_time().as_millis() as u64)
     }
 
@@ -52,7 +52,7 @@ impl KvService {
             )));
         }
         let (result, next) = match self.stamps().revision_at(millis).map_err(read_error)? {
-            RevisionAt::Known(revision) => (Ok(revision), revision + 1),
+            RevisionAt::Known(revision) => (Ok(revision), self.core.figures().next_change(revision)),
             RevisionAt::Compacted => (Err(ApiError::Compacted), self.compact_revision()),
             RevisionAt::Uncertain(first, last) => {
                 return Err(ApiError::Malformed(format!(

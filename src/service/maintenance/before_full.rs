@@ -33,13 +33,14 @@ struct Compactor {
     backup_wait: Option<((u64, i64), Instant)>,
 }
 
-/// Compacts until the task is stopped. Returns at once without the flag.
+/// Compacts until the task is stopped. Returns if the member does not compact.
 pub(in crate::service) async fn run(core: Core, features: Features) {
-    if core.settings.compacts_before_full != Some(true) {
-        return;
+    // The store gets its default with its first feature level.
+    while core.settings.compacts_before_full.is_none() && core.members.feature_level() == 1 {
+        sleep(CHECK_INTERVAL).await;
     }
     let mut compactor = Compactor::default();
-    loop {
+    while core.is_set_to_compact() {
         drop(timeout(CHECK_INTERVAL, core.space_queue.wake.notified()).await);
         if let Ok(ReplicatedState { store, .. }) = core.admit(WorkKind::Expire)
             && core.leader() != 0
@@ -141,6 +142,8 @@ impl Compactor {
         // Another compaction in the meantime has made the sizes obsolete.
         let found = found.await.ok().flatten().filter(|_| core.figures().compact_revision() == marks.compacted);
         let Some(revision) = found.map(|found| found.min(revision_max).min(saved_max)) else { return Ok(()) };
+        // The backup may end in a revision that a forced cluster has skipped.
+        let revision = core.figures().jump_over(revision).map_or(revision, |jump| jump.from);
         let request = Request::Compaction(CompactionRequest { revision, physical: false });
         match core.commit(WorkKind::Expire, command(None, request)).await {
             Err(ApiError::Compacted) => return Ok(()),

@@ -171,7 +171,8 @@ impl World {
     fn restored_site(&self, config: &BackupConfig, target: Target) -> Option<Site> {
         let (dir, site) = (tempfile::tempdir().unwrap(), Site::new(1, &self.bucket, config, self.now()));
         let state = self.restore_into(dir.path(), None, target).ok()?;
-        site.adopt(dir.path(), &state.rebuilt, fastrand::bool().then_some(1_000));
+        let jump = if fastrand::bool() { crate::mvcc::JumpPlan::Bump(1_000) } else { crate::mvcc::JumpPlan::Keep };
+        site.adopt(dir.path(), &state.rebuilt, jump);
         Some(site)
     }
 

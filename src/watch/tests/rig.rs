@@ -119,6 +119,7 @@ impl World {
                 });
                 Ok(within.take(revisions_max).collect())
             }),
+            jump_over: Box::new(|_| None),
             is_cold: Box::new(move || four.is_cold.load(Ordering::SeqCst)),
             prefetch_previous: Box::new(move |changes| {
                 five.prefetches.lock().push(changes.iter().map(|change| change.revision.main).collect());

@@ -8,6 +8,7 @@ mod held;
 #[path = "../../../src/service/tests/history.rs"]
 #[allow(dead_code, reason = "shared with the simulation")]
 mod history;
+mod jumps;
 mod load;
 mod membership;
 mod network;

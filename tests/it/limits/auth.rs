@@ -101,3 +101,21 @@ fn users_share_the_permissions_of_their_roles() {
     let growth = server.data_bytes().saturating_sub(before);
     assert!(growth < GROWTH_BYTES_MAX, "{USERS} users of one role took {growth} bytes");
 }
+
+#[test]
+fn a_limit_tells_nothing_about_a_forbidden_folder() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start_with(dir.path(), &["--bcrypt-cost=4", "--max-txn-ops=3000"]);
+    let mut client = server.client();
+    let puts = Vec::from_iter((0..3_000).map(|key| json!({"request_put": {"key": base64(format!("full/{key}"))}})));
+    client.call("/v3/kv/txn", &json!({"success": puts}));
+    client.call("/v3/auth/user/add", &json!({"name": "guest", "password": "secret"}));
+    client.enable_auth("secret");
+    let mut refusal = |user: &str, folder: &str| {
+        client.log_in(user, "secret");
+        let condition = json!({"key": base64(format!("{folder}/")), "range_end": base64(format!("{folder}0"))});
+        let txn = json!({"compare": vec![condition; 100], "success": [{"request_put": {"key": base64("key")}}]});
+        client.post("/v3/kv/txn", txn.to_string()).unwrap().json()["code"].take()
+    };
+    assert_eq!([refusal("guest", "full"), refusal("guest", "empty"), refusal("root", "full")], [7, 7, 3]);
+}

@@ -7,7 +7,7 @@ use super::{
     text::one_line,
 };
 use crate::{
-    config::{AuthTokens, AutoCompaction, Settings},
+    config::{AuthTokens, AutoCompaction},
     features::Health,
     limits::Limit,
     member::{Core, Mode},
@@ -53,7 +53,7 @@ pub(super) fn create(core: &Core, mut report: MemberReport, health: Health, hold
     if !report.certificates.is_empty() {
         checks.push(MemberCheck::new("certificates", &["certificate_"], Ok("none expires soon".into())));
     }
-    let settings = shared_settings(&core.settings).into_iter().chain(settings);
+    let settings = shared_settings(core).into_iter().chain(settings);
     bounded(Profile {
         report: Some(Box::new(report)),
         mode: mode.name().into(),
@@ -94,7 +94,8 @@ fn failing_writes(core: &Core, mode: Mode) -> Option<Finding> {
 }
 
 /// Returns the flags whose differences make a result depend on the member, or on the leader.
-fn shared_settings(settings: &Settings) -> [(&'static str, String); 10] {
+fn shared_settings(core: &Core) -> [(&'static str, String); 10] {
+    let settings = &core.settings;
     let compaction = match settings.auto_compaction {
         AutoCompaction::Off => "0".into(),
         AutoCompaction::Periodic(time) => format!("{time:?}"),
@@ -107,7 +108,7 @@ fn shared_settings(settings: &Settings) -> [(&'static str, String); 10] {
     [
         ("auth-token", tokens),
         ("auto-compaction-retention", compaction),
-        ("compact-before-full", (settings.compacts_before_full == Some(true)).to_string()),
+        ("compact-before-full", core.is_set_to_compact().to_string()),
         ("election-timeout", settings.election_timeout.as_millis().to_string()),
         ("heartbeat-interval", settings.heartbeat_interval.as_millis().to_string()),
         ("max-request-bytes", settings.request_bytes_max.to_string()),

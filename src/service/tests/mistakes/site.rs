@@ -107,11 +107,11 @@ impl Site {
     }
 
     /// Gives the only member a restored file, as `revgate backup restore` does.
-    pub(super) fn adopt(&self, dir: &Path, rebuilt: &Rebuilt, bump: Option<i64>) {
+    pub(super) fn adopt(&self, dir: &Path, rebuilt: &Rebuilt, jump: mvcc::JumpPlan) {
         copy(dir, &self.cluster.data_dir(1));
         let options = bolt::Options { map_bytes_max: 1 << 30 };
         let db = Db::open(Arc::new(RealDisk), &self.cluster.data_dir(1).join("db"), &options).unwrap();
-        mvcc::prepare_new_member(&db, bump).unwrap();
+        mvcc::prepare_new_member(&db, jump).unwrap();
         rebuilt.origin().store(&db).unwrap();
         let (mut tx, voters) = (db.write().unwrap(), restored_voters([1].into()));
         mvcc::reset_log_position(&mut tx).unwrap();
