@@ -44,6 +44,7 @@ pub(crate) use self::{
     lock::{
         contender::{Contender, Place},
         lock_key,
+        simple_lock::Releasable,
     },
     watch::Refusal as WatchRefusal,
 };

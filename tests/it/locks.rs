@@ -358,3 +358,35 @@ fn an_observation_over_a_socket() {
     member.call("/v3/election/resign", json!({"leader": leader_key("c", 17, &rev)}));
     socket.close(None).unwrap();
 }
+
+#[test]
+fn a_lock_with_a_ttl_is_released_only_for_its_holder_or_by_force() {
+    if is_omitted() {
+        return;
+    }
+    let mut member = Member::start();
+    member.grant(7);
+    member.call(LOCK, json!({"name": base64("v3"), "lease": 7}));
+    let mut send = |method, path: &str, body: &str| member.client.request(method, path, body.as_bytes()).unwrap();
+    for (name, holder) in [("job", "ben"), ("unnamed", "")] {
+        assert_eq!(send("PUT", &format!("/lock/{name}?ttl=600"), holder).status, 200);
+    }
+    for (path, body) in [
+        ("/lock/job", ""),
+        ("/lock?name=job", ""),
+        ("/lock/job?force=false", ""),
+        ("/lock/unnamed", ""),
+        ("/lock/unnamed", "\n"),
+        ("/lock/v3", ""),
+    ] {
+        let refusal = send("DELETE", path, body);
+        assert_eq!((refusal.status, &refusal.json()["code"]), (428, &json!("holder_required")), "{path}");
+    }
+    assert_eq!(send("DELETE", "/lock/job?force", "anna").status, 412);
+    assert_eq!(send("PUT", "/lock/state", "killed run").status, 200);
+    for (path, body) in [("/lock/job", "ben"), ("/lock/unnamed?force", ""), ("/lock/v3?force", ""), ("/lock/state", "")]
+    {
+        assert_eq!(send("DELETE", path, body).json()["released"], true, "{path}");
+    }
+    assert_eq!(send("DELETE", "/lock/job", "").json()["released"], false);
+}

@@ -12,14 +12,14 @@ use super::{
     conditions::{self, Condition, Conditions},
     context::{Context, SAFE_HEADERS, set_etag},
     entry::{data, write_key},
-    problem::{Failure, bad_request, changed, not_held},
+    problem::{Failure, bad_request, changed, holder_required, not_held},
 };
 use crate::{
     api::codec::{
         reply,
         write::{self, Object},
     },
-    service::{HeldLock, HoldRequest},
+    service::{HeldLock, HoldRequest, Releasable},
 };
 
 /// Maximum size of the text that identifies a holder, in bytes. The text stays in memory while the client waits for the
@@ -109,7 +109,10 @@ pub(super) async fn show(context: Context<'_>, name: Bytes) -> Result<Response, 
 }
 
 /// Releases a lock. `If-Match` and a request body limit the release to one holder.
+///
+/// A lock with a TTL needs one of them, or `?force`: it may have expired, and passed to another client.
 pub(super) async fn release(mut context: Context<'_>, name: Bytes, body: Body) -> Result<Response, Failure> {
+    let is_forced = context.parameters.switch("force", false)?;
     context.parameters.finish()?;
     let conditions = Conditions::for_write(context.headers())?;
     let mut revision = conditions.all().iter().find_map(|condition| match condition {
@@ -120,6 +123,7 @@ pub(super) async fn release(mut context: Context<'_>, name: Bytes, body: Body) -
         return Err(bad_request("A lock supports only If-Match with its revision."));
     }
     let claimed = context.read_body(body).await?;
+    let is_bare = !is_forced && conditions.all().is_empty() && claimed.trim_ascii().is_empty();
     let services = &context.api.services;
     let held_by_other = |other| changed(format!("Another client holds the lock, at revision {other}."), other);
     let released = 'release: {
@@ -128,12 +132,18 @@ pub(super) async fn release(mut context: Context<'_>, name: Bytes, body: Body) -
             if !is_same_holder(&claimed, &holder.value) || conditions.check(&name, holder.mod_revision).is_err() {
                 return Err(held_by_other(holder.mod_revision));
             }
+            if is_bare && holder.lease != 0 {
+                return Err(holder_required());
+            }
             revision = Some(holder.mod_revision);
         }
         let caller = context.call.caller.clone();
         loop {
-            match context.call.run(services.lock.release_timed(&caller, &name, revision)).await? {
+            let unnamed = if is_bare { Releasable::WithoutTtl } else { Releasable::Any };
+            let releasable = revision.map_or(unnamed, Releasable::Revision);
+            match context.call.run(services.lock.release_timed(&caller, &name, releasable)).await? {
                 Ok(released) => break released,
+                Err(_) if releasable == Releasable::WithoutTtl => return Err(holder_required()),
                 // `If-Match` can list several holders.
                 Err(other) if claimed.is_empty() && conditions.check(&name, other).is_ok() => revision = Some(other),
                 Err(other) => return Err(held_by_other(other)),

@@ -201,6 +201,13 @@ pub(super) fn not_held(name: &[u8]) -> Failure {
     Problem::new(StatusCode::NOT_FOUND, "not_found", detail).into()
 }
 
+/// Returns the error for a release of a lock with a TTL that does not say whose lock it means.
+pub(super) fn holder_required() -> Failure {
+    let detail = "This lock has a TTL, so another client may hold it by now. Send the holder as the body, or the \
+                  revision of the lock in If-Match. To release the lock of any holder, add ?force.";
+    Problem::new(StatusCode::PRECONDITION_REQUIRED, "holder_required", detail).into()
+}
+
 /// Returns the error for a request that the member cannot serve at the moment.
 pub(super) fn unavailable(detail: impl Into<String>) -> Failure {
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail).into()

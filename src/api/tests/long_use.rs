@@ -52,7 +52,7 @@ async fn a_lease_of_the_server_ends_with_its_last_key() {
     for round in 0..30 {
         ask(&member, "PUT", &format!("/kv/status/{}?ttl=24h", round % 3), "up").await;
         ask(&member, "PUT", "/lock/job?ttl=24h", "").await;
-        ask(&member, "DELETE", "/lock/job", "").await;
+        ask(&member, "DELETE", "/lock/job?force", "").await;
     }
     assert_eq!(member.connect().await.request("PUT", "/kv/none?ttl=9", "If-Match: *\r\n", "").await.status, 412);
     assert_eq!((leases(&member).await, used(&member.metrics, "leases")), (3, 3));
@@ -196,7 +196,7 @@ async fn a_repeated_wait_keeps_its_place() {
     let replaced = first.answer().await;
     assert!(replaced.status == 409 && replaced.body.contains("\"replaced\""), "{}", replaced.body);
     for (client, holder) in [(&mut repeated, "a"), (&mut later, "b")] {
-        ask(&member, "DELETE", "/lock/job", "").await;
+        ask(&member, "DELETE", "/lock/job?force", "").await;
         assert_eq!(client.answer().await.status, 200);
         assert_eq!(ask(&member, "GET", "/lock/job", "").await.1["holder"], holder);
     }

@@ -18,10 +18,7 @@ use crate::{
     error::ApiError,
     member::{Caller, UnaryResponse},
     memory::{Use, costs::LOCK_REQUEST_BYTES},
-    proto::{
-        etcdserverpb::{DeleteRangeRequest, RangeRequest, request_op::Request as Op},
-        mvccpb::KeyValue,
-    },
+    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     service::LockService,
 };
 
@@ -50,6 +47,16 @@ pub struct HeldLock {
     pub revision: i64,
     /// TTL that was granted, in seconds; `None` if the lock does not expire.
     pub ttl: Option<i64>,
+}
+
+/// The holders whose lock a release may end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Releasable {
+    Any,
+    /// A holder whose lock does not expire.
+    WithoutTtl,
+    /// The holder whose key has this revision.
+    Revision(i64),
 }
 
 /// The acquired lock, or the text of its holder.
@@ -191,7 +198,7 @@ impl LockService {
         name: &[u8],
         revision: Option<i64>,
     ) -> Result<Result<bool, i64>, ApiError> {
-        Ok(self.release_timed(caller, name, revision).await?.response)
+        Ok(self.release_timed(caller, name, revision.map_or(Releasable::Any, Releasable::Revision)).await?.response)
     }
 
     /// Like [`LockService::release`], with the stages of the write.
@@ -199,17 +206,20 @@ impl LockService {
         &self,
         caller: &Caller,
         name: &[u8],
-        revision: Option<i64>,
+        releasable: Releasable,
     ) -> Result<UnaryResponse<Result<bool, i64>>, ApiError> {
         loop {
             let Some(owner) = self.holder(caller, name).await?.1 else { return Ok(Ok(false).into()) };
-            if revision.is_some_and(|revision| revision != owner.mod_revision) {
+            let is_releasable = match releasable {
+                Releasable::Any => true,
+                Releasable::WithoutTtl => owner.lease == 0,
+                Releasable::Revision(revision) => owner.mod_revision == revision,
+            };
+            if !is_releasable {
                 return Ok(Err(owner.mod_revision).into());
             }
-            let KeyValue { key, create_revision, .. } = owner;
-            let delete = DeleteRangeRequest { key: key.clone(), ..Default::default() };
-            let delete = Op::RequestDeleteRange(delete);
-            let answer = self.waiters.execute_if_created_at(caller, (key, create_revision), delete).await?;
+            // A repeated claim can give the key a TTL, so the command requires the version that was checked.
+            let answer = self.waiters.delete_if_unchanged(caller, owner).await?;
             if answer.response.succeeded {
                 return Ok(answer.map(|_| Ok(true)));
             }

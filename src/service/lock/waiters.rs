@@ -24,6 +24,7 @@ use crate::{
     proto::{
         etcdserverpb as pb,
         etcdserverpb::{
+            compare::{CompareResult, CompareTarget, TargetUnion},
             range_request::{SortOrder, SortTarget},
             request_op::Request as Op,
             response_op::Response as OpResponse,
@@ -34,7 +35,10 @@ use crate::{
         revgatepb::internal_raft_request::Request,
     },
     service::{
-        kv::{KvService, simple_txn::if_created_at},
+        kv::{
+            KvService,
+            simple_txn::{if_created_at, operation},
+        },
         lease::LeaseService,
         watch::{WatchOutput, WatchService, WatchSession},
     },
@@ -270,6 +274,23 @@ impl Waiters {
         operation: Op,
     ) -> Result<UnaryResponse<pb::TxnResponse>, ApiError> {
         self.kv.txn(caller, if_created_at(key, create_revision, operation)).await
+    }
+
+    /// Deletes a key unless it has been written since this entry was read.
+    pub(super) async fn delete_if_unchanged(
+        &self,
+        caller: &Caller,
+        KeyValue { key, mod_revision, .. }: KeyValue,
+    ) -> Result<UnaryResponse<pb::TxnResponse>, ApiError> {
+        let compare = pb::Compare {
+            result: CompareResult::Equal.into(),
+            target: CompareTarget::Mod.into(),
+            key: key.clone(),
+            range_end: Bytes::new(),
+            target_union: Some(TargetUnion::ModRevision(mod_revision)),
+        };
+        let delete = operation(Op::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }));
+        self.kv.txn(caller, pb::TxnRequest { compare: vec![compare], success: vec![delete], failure: Vec::new() }).await
     }
 
     pub(in crate::service) fn watch(
