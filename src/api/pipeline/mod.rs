@@ -6,6 +6,7 @@
 mod admission;
 pub(crate) mod call;
 mod lag;
+mod lookalikes;
 pub(crate) mod messages;
 pub(crate) mod range;
 pub(crate) mod rpc;

@@ -1,14 +1,14 @@
 //! Decodes the JSON requests of a stream, and reports their parts that have no effect.
 //!
 //! A stream has no header for each response, so a warning is a member beside `result`, which clients of etcd ignore.
-//! Strict mode refuses such a request instead.
+//! Strict mode refuses such a request instead. A misspelled field is always refused.
 
 use std::{mem::take, sync::Arc};
 
 use axum::http::request::Parts;
 use bytes::Buf as _;
 
-use super::stream::Decoded;
+use super::{lookalikes::ReadNames, stream::Decoded};
 use crate::{
     api::{
         codec::{
@@ -56,6 +56,7 @@ impl StreamRequest for WatchRequest {
             if !reader.has_watch {
                 return Err(ApiError::Malformed(NO_CREATE_REQUEST.into()));
             }
+            ignored.iter().try_for_each(|part| ReadNames::WATCH_REQUESTS.check(part))?;
             // Some clients send such messages as heartbeats, and would give up their watches after a refusal.
             reader.report(NO_CREATE_REQUEST.into())?;
             return Ok(WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) });
@@ -71,6 +72,7 @@ impl StreamReader {
     pub(crate) fn new(api: &Api, head: &Parts) -> Result<StreamReader, ApiError> {
         let is_strict = api.access.strict_json || options::prefers_strict(&head.headers);
         let reader = StreamReader { is_strict, has_watch: false, warnings: Arc::default() };
+        ReadNames::STREAM.check_query(head.uri.query())?;
         for name in writes::unsupported_parameters(head.uri.query()).take(WARNINGS_MAX) {
             reader.report(format!("unsupported parameter {name:?}: the URL takes only require_leader=true"))?;
         }
@@ -84,6 +86,7 @@ impl StreamReader {
     }
 
     fn report_ignored(&self, ignored: Vec<Ignored>) -> Result<(), ApiError> {
+        ignored.iter().try_for_each(|part| ReadNames::STREAM.check(part))?;
         ignored.into_iter().try_for_each(|part| match part {
             Ignored::Field(name) => self.report(format!("unknown field {name:?}{}", advice(&name))),
             Ignored::EnumName(name) => self.report(format!("unknown enum value {name:?}: see /openapi.json")),

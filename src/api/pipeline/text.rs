@@ -8,6 +8,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 
 use super::{
     call::{Call, Step},
+    lookalikes::ReadNames,
     messages::{Request, ServerStream, Unary},
     range::{self, EncodedResponse},
     stream_reader::StreamReader,
@@ -66,10 +67,12 @@ pub(crate) struct RequestReader {
 }
 
 impl RequestReader {
-    /// Returns the rules for a request. Fails if the headers or the query restrict a write.
+    /// Returns the rules for a request. Fails if the headers or the query restrict a write, or the query has a field.
     pub(crate) fn new(api: &Api, can_write: bool, head: &Parts) -> Result<RequestReader, ApiError> {
         if can_write {
             writes::check_head(&head.headers, head.uri.query())?;
+        } else {
+            ReadNames::UNARY.check_query(head.uri.query())?;
         }
         let is_strict = api.access.strict_json || options::prefers_strict(&head.headers);
         Ok(RequestReader { is_strict, can_write, unknown_field: None })
@@ -78,6 +81,10 @@ impl RequestReader {
     fn read<M: Request + JsonMessage>(&mut self, api: &Api, text: Bytes) -> Result<M, ApiError> {
         let (message, ignored): (M, _) = read_request(&text, api.limits.items_max, M::too_many_items)?;
         if !ignored.is_empty() && (self.is_strict || !message.has_empty_operation()) {
+            // A request without fields has none to misspell.
+            if size_of::<M>() > 0 && (!self.can_write || (M::IS_TXN && !message.is_writing_txn())) {
+                ignored.iter().try_for_each(|part| ReadNames::UNARY.check(part))?;
+            }
             self.check_ignored(ignored, message.is_writing_txn())?;
         }
         message.check_typed_conditions()?;

@@ -10,13 +10,12 @@ use crate::config::Transport;
 
 const WATCH: &str = r#"{"create_request":{"key":"YQ=="}}"#;
 /// Path, request, and a part of its warning. Correct requests have none.
-const REQUESTS: [(&str, &str, Option<&str>); 11] = [
+const REQUESTS: [(&str, &str, Option<&str>); 10] = [
     ("/v3/watch", WATCH, None),
     ("/v3/watch?require_leader=True&method=POST", WATCH, None),
     ("/v3/watch?require_leader=false", r#"{"createRequest":{"key":"YQ==","prevKv":true}}"#, None),
     ("/v3/watch", r#"{"create_request":{"key":"YQ==","prefix":true}}"#, Some("set range_end")),
     ("/v3/watch", r#"{"create_request":{"key":"YQ=="},"require_leader":true}"#, Some("to the URL")),
-    ("/v3/watch", r#"{"create_request":{"key":"YQ==","filters":["NO_PUT"]}}"#, Some("NO_PUT")),
     ("/v3/watch?requireLeader", WATCH, Some("requireLeader")),
     ("/v3/watch?require_leader=ture", WATCH, Some("require_leader=true")),
     ("/v3/lease/keepalive", r#"{"ID":1}"#, None),
@@ -65,6 +64,48 @@ async fn strict_streams_refuse_parts_without_an_effect() {
         let refusal = message["error"]["message"].as_str().or(message["result"]["cancel_reason"].as_str());
         assert_eq!(refusal.is_some(), expected.is_some(), "{message}");
         assert!(refusal.unwrap_or_default().contains(expected.unwrap_or_default()), "{message}");
+    }
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_refuse_a_misspelled_field() {
+    let member = start(false).await;
+    for (path, request, expected) in [
+        ("/v3/kv/range", r#"{"key":"YQ==","revison":1}"#, "revison"),
+        ("/v3/kv/range", r#"{"key":"YQ==","RangeEnd":"Yg=="}"#, "RangeEnd"),
+        ("/v3/kv/range", r#"{"key":"YQ==","key_only":true}"#, "key_only"),
+        ("/v3/kv/range", r#"{"key":"YQ==","sort_order":"descend"}"#, "descend"),
+        ("/v3/kv/txn", r#"{"success":[{"request_range":{"key":"YQ==","sort_ordr":2}}]}"#, "sort_ordr"),
+        ("/v3/lease/timetolive", r#"{"id":1}"#, "id"),
+        ("/v3/lease/keepalive", r#"{"id":1}"#, "id"),
+        ("/v3/maintenance/hashkv", r#"{"rev":1}"#, "rev"),
+        ("/v3/cluster/member/list", r#"{"linearisable":true}"#, "linearisable"),
+        ("/v3/election/observe", r#"{"nmae":"ZQ=="}"#, "nmae"),
+        ("/v3/watch", r#"{"create_request":{"key":"YQ==","revision":1}}"#, "revision"),
+        ("/v3/watch", r#"{"create_request":{"key":"YQ==","filters":["NO_PUT"]}}"#, "NO_PUT"),
+    ] {
+        let answer = member.post(path, request).await;
+        assert!(answer.status == 400 && answer.body.contains(expected), "{path} {request}: {}", answer.body);
+        let message = first_message(&member, path, request).await.to_string();
+        assert!(message.contains("unknown") && message.contains(expected), "{path} {request}: {message}");
+    }
+    assert_eq!(member.status_of("/v3/kv/range?revision=1", r#"{"key":"YQ=="}"#).await, 400);
+    assert_eq!(member.status_of("/v3/watch?start_revision=1", WATCH).await, 400);
+    let others = String::from_iter((0..20).map(|number| format!(r#""x{number}":1,"#)));
+    assert_eq!(member.status_of("/v3/kv/range", &format!(r#"{{{others}"key":"YQ==","revison":1}}"#)).await, 400);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_ignore_fields_that_resemble_none() {
+    let member = start(false).await;
+    for (path, request) in [
+        ("/v3/kv/range?trace=1", r#"{"key":"YQ==","note":1,"timeout":5,"metadata":true,"sort_order":""}"#),
+        ("/v3/kv/txn", r#"{"success":[{"request_range":{"key":"YQ==","note":1}}]}"#),
+        ("/v3/maintenance/status", r#"{"key":"YQ=="}"#),
+    ] {
+        assert_eq!(member.status_of(path, request).await, 200, "{path} {request}");
     }
     member.stop().await;
 }
