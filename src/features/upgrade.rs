@@ -4,7 +4,9 @@
 //! nothing that the previous release would have to understand.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
     path::Path,
     time::{Duration, SystemTime},
 };
@@ -81,7 +83,8 @@ impl Upgrade {
         }
         let file_time = fs::metadata(data_file)?.modified()?;
         let saved = RunTime { supported_level: FEATURE_LEVEL, file_time, time: self.run_time() };
-        fs::write(path, serde_json::to_vec(&saved)?)
+        let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        file.write_all(&serde_json::to_vec(&saved)?)
     }
 
     /// Returns the part of this member in the hold.

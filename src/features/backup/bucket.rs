@@ -21,6 +21,7 @@ use super::{
     error::BackupError,
     http::Retries,
     names::{Kind, Object, Timeline, index_prefix},
+    private_upload::{self, PrivateUpload},
     staged,
 };
 use crate::{client::with_causes, sort, task};
@@ -127,6 +128,9 @@ impl Bucket {
 
     async fn put_at(&self, path: &Path, data: PutPayload) -> Result<(), BackupError> {
         let bytes = data.content_length();
+        if let Some(file) = self.file_of(path) {
+            return self.request("upload to", bytes, private_upload::put(file, data)).await;
+        }
         let Err(error) = self.request("upload to", bytes, self.upload_store().put(path, data.clone())).await else {
             return Ok(());
         };
@@ -173,7 +177,17 @@ impl Bucket {
         timeline: Timeline,
         object: &Object,
     ) -> Result<Box<dyn MultipartUpload>, BackupError> {
-        self.request("upload to", 0, self.upload_store().put_multipart(&self.path_of(timeline, object))).await
+        let path = self.path_of(timeline, object);
+        match self.file_of(&path) {
+            Some(file) => Ok(Box::new(self.request("upload to", 0, PrivateUpload::begin(file)).await?)),
+            None => self.request("upload to", 0, self.upload_store().put_multipart(&path)).await,
+        }
+    }
+
+    /// Returns the file of an object, if the bucket is a directory.
+    fn file_of(&self, path: &Path) -> Option<PathBuf> {
+        let directory = PathBuf::clone(self.directory.as_ref()?);
+        Some(path.prefix_match(&self.folder)?.fold(directory, |dir, name| dir.join(name.as_ref())))
     }
 
     /// Removes the files that crashes have left in a directory. In S3, a rule of the bucket does this.

@@ -58,7 +58,7 @@ impl Location {
             }
             Location::Directory(dir) => {
                 let folder = Path::from_absolute_path(dir).map_err(|error| with_causes(&error))?;
-                let store = LocalFileSystem::new().with_fsync(true).with_automatic_cleanup(true);
+                let store = LocalFileSystem::new().with_automatic_cleanup(true);
                 Ok(Bucket::new(Arc::new(store), folder, self.to_string()).in_directory(dir.clone()))
             }
         }
@@ -74,11 +74,15 @@ impl Location {
     }
 }
 
+/// Shows a URL that [`Location::parse`] reads as the same place, because advice repeats it.
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Location::S3 { bucket, folder } => f.write_str(format!("s3://{bucket}/{folder}").trim_end_matches('/')),
-            Location::Directory(dir) => write!(f, "file://{}", dir.display()),
-        }
+        let url = match self {
+            Location::S3 { bucket, folder } => format!("s3://{bucket}/{folder}"),
+            Location::Directory(dir) => format!("file://{}", dir.display()),
+        };
+        let url = url.trim_end_matches('/').replace('%', "%25").replace('?', "%3F").replace('#', "%23");
+        // Without the slash, the parser would trim the last name.
+        write!(f, "{url}{}", if url.ends_with(char::is_whitespace) { "/" } else { "" })
     }
 }

@@ -26,6 +26,7 @@ mod names;
 mod origin;
 mod ownership;
 mod presence;
+mod private_upload;
 mod reader;
 mod rebuild;
 mod replay;

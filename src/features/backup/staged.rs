@@ -1,6 +1,6 @@
-//! The files of unfinished uploads to a directory, which `object_store` names `PATH#NUMBER` and does not list.
+//! The files of unfinished uploads to a directory, which are named `PATH#NUMBER` and appear in no list.
 //!
-//! The library syncs such a file only at its end. Gigabytes at once would stall the log of a member on the same disk.
+//! An upload syncs such a file only at its end. Gigabytes at once would stall the log of a member on the same disk.
 //! It also leaves the file behind after a crash.
 
 use std::{

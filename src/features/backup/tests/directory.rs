@@ -1,7 +1,9 @@
 //! Uploads to a directory.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, Permissions},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    path::Path,
     time::{Duration, SystemTime},
 };
 
@@ -50,5 +52,31 @@ async fn removes_the_abandoned_uploads_of_all_timelines() {
     bucket.remove_abandoned_uploads().await.unwrap();
     for (name, _, stays) in files {
         assert_eq!(dir.path().join(name).exists(), stays, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn other_users_cannot_read_an_upload_at_any_time() {
+    crate::clock::watchdog::arm();
+    let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o777;
+    for (root_mode, allowed) in [(0o755, 0o700), (0o2775, 0o770)] {
+        let dir = tempfile::tempdir().unwrap();
+        fs::set_permissions(dir.path(), Permissions::from_mode(root_mode)).unwrap();
+        fs::create_dir(dir.path().join("usual")).unwrap();
+        let expected = mode(&dir.path().join("usual")) & allowed;
+        let bucket = Location::Directory(dir.path().into()).open(false, Retries::Few).unwrap();
+        let (timeline, to) = (Timeline { lineage: 1, branch: 1 }, Position { index: 1, revision: 1, millis: 1 });
+        let object =
+            Object { kind: Kind::Snapshot, to, from: to, created_millis: 1, bytes: 1, recipients: 0, stored_bytes: 0 };
+        let folder = dir.path().join(format!("{timeline}/snapshots"));
+        let files = || Vec::from_iter(fs::read_dir(&folder).unwrap().map(|file| mode(&file.unwrap().path())));
+
+        let mut upload = bucket.begin_parts(timeline, &object).await.unwrap();
+        assert_eq!(files(), [expected & 0o666]);
+        upload.abort().await.unwrap();
+        assert!(files().is_empty());
+        bucket.put(timeline, &object, b"keys".into()).await.unwrap();
+        assert_eq!(files(), [expected & 0o666]);
+        assert_eq!([mode(&folder), mode(folder.parent().unwrap())], [expected; 2]);
     }
 }

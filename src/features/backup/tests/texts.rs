@@ -11,6 +11,7 @@ use crate::{
 fn urls_are_normalized_or_refused_with_advice() {
     for (url, shown) in [
         ("s3://backups", "s3://backups"),
+        ("file:///a%20b%23%3F%2520%20", "file:///a b%23%3F%2520 /"),
         (" S3://backups/a/b/\n", "s3://backups/a/b"),
         ("file:///var/my%20backups/", "file:///var/my backups"),
         ("file://localhost/var", "file:///var"),
