@@ -52,7 +52,8 @@ pub(super) async fn unbind(client: &Client, role: String, subject: Subject) -> R
     let revoke = pb::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
     match client.change("/v3/auth/user/revoke", &revoke).await {
         Err(error) if error.is(&ApiError::UserNotFound) || error.is(&ApiError::RoleNotGranted) => {
-            Err(CommandError::Failed(format!("{name:?} is not bound to the role {role:?}: see `revgate user ls`")))
+            let list = client.adviser.command("user ls");
+            Err(CommandError::Failed(format!("{name:?} is not bound to the role {role:?}: see `{list}`")))
         }
         revoked => Ok(revoked?),
     }

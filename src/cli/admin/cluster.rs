@@ -82,26 +82,28 @@ async fn member_list(client: &Client, linearizable: bool) -> Result<pb::MemberLi
 async fn find_member(client: &Client, text: &str) -> Result<u64, CommandError> {
     let mut members = member_list(client, true).await?.members;
     members.retain(|member| matches(member, text));
+    let list = client.adviser.command("member ls");
     match &members[..] {
         [member] => Ok(member.id),
-        [] => Err(CommandError::No(format!("member not found: {text}; `revgate member ls` lists the members"))),
-        _ => Err(CommandError::No(format!("several members have the name {text}; use an ID from `revgate member ls`"))),
+        [] => Err(CommandError::No(format!("member not found: {text}; `{list}` lists the members"))),
+        _ => Err(CommandError::No(format!("several members have the name {text}; use an ID from `{list}`"))),
     }
 }
 
 /// Removes all members that match no item of `kept`, and prints the removed IDs.
 async fn retain_members(client: &Client, kept: &[String]) -> Result<(), CommandError> {
     let pb::MemberListResponse { header, members } = member_list(client, true).await?;
+    let list = client.adviser.command("member ls");
     let unknown = kept.iter().find(|text| !members.iter().any(|member| matches(member, text)));
     let (kept, mut others): (Vec<_>, Vec<_>) =
         members.into_iter().partition(|member| kept.iter().any(|text| matches(member, text)));
     if kept.iter().all(|member| member.is_learner) {
-        return Err(CommandError::No("none of these members is a voter; `revgate member ls` lists the members".into()));
+        return Err(CommandError::No(format!("none of these members is a voter; `{list}` lists the members")));
     }
     // A misspelled name must not remove the member that it was meant to keep.
     if let Some(text) = unknown.filter(|_| !others.is_empty()) {
         return Err(CommandError::No(format!(
-            "member not found: {text}, so no member was removed; `revgate member ls` lists the members"
+            "member not found: {text}, so no member was removed; `{list}` lists the members"
         )));
     }
     sort::by_key(&mut others, |member| member.id == header.unwrap_or_default().member_id);

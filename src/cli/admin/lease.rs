@@ -33,7 +33,7 @@ pub(super) async fn run(client: &Client, action: LeaseAction, is_json: bool) -> 
             let id = leases::resolve(client, id).await?;
             let status = leases::status(client, id, true).await?;
             if !leases::exists(&status) {
-                return Err(leases::missing(id));
+                return Err(leases::missing(client, id));
             }
             for key in &status.keys {
                 if is_json { write_name(key) } else { write((shown(key) + "\n").as_bytes()) }?;
@@ -47,7 +47,7 @@ pub(super) async fn run(client: &Client, action: LeaseAction, is_json: bool) -> 
         LeaseAction::Renew { id } => {
             let id = leases::resolve(client, id).await?;
             match leases::renew(client, id).await? {
-                0 => return Err(leases::missing(id)),
+                0 => return Err(leases::missing(client, id)),
                 ttl => write(format!("{ttl}\n").as_bytes())?,
             }
         }

@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::Args;
 
 use crate::{
-    cli::output::write_error,
+    cli::{client::own_command, output::write_error},
     clock::{Clock as _, DOUBT_MILLIS_MAX, SystemClock},
     features::backup::{Identities, Location, Reader, Rebuilt, Retries, Target, Timeline},
     input::{format_time, parse_time},
@@ -37,6 +37,7 @@ impl SourceFlags {
         self.identity.iter().try_for_each(|path| identities.add_file(path))?;
         let mut reader = open(url, (self.metadata_service, Retries::Many), identities)?;
         reader.checks_digest = !self.skip_digest_check;
+        reader.command = own_command();
         Ok(reader)
     }
 

@@ -85,7 +85,10 @@ fn run_boxed(flags: &ClientFlags, action: Action<'_>) -> ExitCode {
             Ok(code) => code,
             // The reader has closed the pipe, as in `revgate watch app/ | head`.
             Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
-            Err(error) => failed(format!("{error}{}", advice(&error)), error.exit_code()),
+            Err(CommandError::Client(error)) => {
+                failed(flags.adviser().complete(&format!("{error}{}", advice(&error))), EXIT_ERROR)
+            }
+            Err(error) => failed(&error, error.exit_code()),
         }
     })
 }
@@ -113,18 +116,14 @@ pub(in crate::cli) fn only_one<'a, T: PartialEq>(option: &str, values: &'a [T]) 
 }
 
 /// Returns advice for an error if the member's message does not say how to solve the problem.
-fn advice(error: &CommandError) -> &'static str {
+fn advice(error: &ClientError) -> &'static str {
     match error {
-        CommandError::Client(error) if error.is(&ApiError::InvalidAuthToken) => {
-            ". For --token-file, the log of the member has the reason"
-        }
+        _ if error.is(&ApiError::InvalidAuthToken) => ". For --token-file, the log of the member has the reason",
         // etcd reports a missing login as an invalid request.
-        CommandError::Client(error @ ClientError::Refused { status, .. })
-            if *status == 401 || error.is(&ApiError::CredentialsMissing) =>
-        {
+        ClientError::Refused { status, .. } if *status == 401 || error.is(&ApiError::CredentialsMissing) => {
             ". To log in, use --user"
         }
-        CommandError::Client(ClientError::Refused { status: 403, .. }) => {
+        ClientError::Refused { status: 403, .. } => {
             ". To see the permissions, run: revgate user ls USER, and revgate role ls ROLE. A service account needs \
              revgate role bind"
         }

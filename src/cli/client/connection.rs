@@ -26,6 +26,7 @@ use tokio::{
 };
 
 use super::{
+    advice::Adviser,
     certificates::Certificates,
     endpoint::MemberUrl,
     error::{ClientError, StatusBody},
@@ -64,6 +65,7 @@ pub(in crate::cli) struct Client {
     has_stale_reads: bool,
     /// True if the watches of this client only read the history.
     is_brief: bool,
+    pub(in crate::cli) adviser: Adviser,
 }
 
 impl Client {
@@ -86,6 +88,7 @@ impl Client {
             timeout: flags.command_timeout,
             has_stale_reads: false,
             is_brief: false,
+            adviser: flags.adviser(),
         })
     }
 

@@ -10,6 +10,7 @@ use std::{
 use clap::{Args, ValueHint};
 
 use super::{
+    advice::{Adviser, without_password},
     certificates::{CertificateFiles, Certificates},
     endpoint::MemberUrl,
     error::ClientError,
@@ -20,6 +21,7 @@ use crate::{
     config::FollowConfig,
     input::{lowercase_scheme, parse_duration, text::without_line_break},
     proto::etcdserverpb::AuthenticateRequest,
+    shell,
 };
 
 /// Heading of these options in the help text.
@@ -96,6 +98,24 @@ impl ClientFlags {
             authority => format!("{scheme}://{authority}"),
         };
         endpoints.split(',').map(with_scheme).collect()
+    }
+
+    /// Returns the writer of commands that use these options too.
+    pub(in crate::cli) fn adviser(&self) -> Adviser {
+        let options = [
+            ("--endpoint", "REVGATE_ENDPOINT", self.endpoint.as_deref().map(OsStr::new)),
+            ("--user", "REVGATE_USER", self.user.as_deref().map(OsStr::new)),
+            ("--token-file", "REVGATE_TOKEN_FILE", self.token_file.as_deref()),
+            ("--cacert", "REVGATE_CACERT", self.cacert.as_deref()),
+            ("--cert", "REVGATE_CERT", self.cert.as_deref()),
+            ("--key", "REVGATE_KEY", self.key.as_deref()),
+        ];
+        let repeated = options.into_iter().filter_map(|(flag, variable, value)| {
+            let value = value.filter(|value| env::var_os(variable).as_deref() != Some(*value))?;
+            let value = if flag == "--user" { without_password(value.to_str()?).as_ref() } else { value };
+            Some(format!(" {}", shell::option(flag, value)))
+        });
+        Adviser { options: repeated.collect() }
     }
 
     pub(super) fn urls(&self) -> Result<Vec<MemberUrl>, ClientError> {

@@ -9,8 +9,9 @@ pub(in crate::cli) fn exists(status: &pb::LeaseTimeToLiveResponse) -> bool {
 }
 
 /// Returns the error for a lease that does not exist.
-pub(in crate::cli) fn missing(id: i64) -> CommandError {
-    CommandError::No(format!("the lease {id} does not exist. To list all leases, run: revgate lease ls"))
+pub(in crate::cli) fn missing(client: &Client, id: i64) -> CommandError {
+    let list = client.adviser.command("lease ls");
+    CommandError::No(format!("the lease {id} does not exist. To list all leases, run: {list}"))
 }
 
 /// Returns the lease that an ID of the command line means. If it has two meanings, the decimal one has precedence.
@@ -18,7 +19,7 @@ pub(in crate::cli) async fn resolve(client: &Client, id: Id) -> Result<i64, Comm
     let first = id.lease().map_err(CommandError::Failed)?;
     if first == 0 {
         // In a request, 0 means that a key never expires.
-        return Err(missing(0));
+        return Err(missing(client, 0));
     }
     if let Some(other) = id.other_lease()
         && !exists(&status(client, first, false).await?)

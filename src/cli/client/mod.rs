@@ -1,5 +1,6 @@
 //! HTTP client for the JSON API of members, used by all commands that call a server.
 
+mod advice;
 mod certificates;
 mod changes;
 mod command;
@@ -11,6 +12,7 @@ mod flags;
 pub(super) mod leading_options;
 pub(super) mod leases;
 mod lines;
+pub(super) mod locks;
 mod messages;
 mod password;
 mod plain_watch;
@@ -20,6 +22,7 @@ mod warnings;
 mod watch;
 
 pub(super) use self::{
+    advice::own_command,
     changes::{Changes, Update},
     command::{CommandError, block_on, only_one, run, run_handling_signals},
     connection::{Client, query_value, refusal},

@@ -81,7 +81,13 @@ pub(in crate::cli) async fn run(flags: &DoctorFlags) -> ExitCode {
     if flags.json {
         output::print_json(&json!({ "members": diagnoses.iter().map(to_json).collect::<Vec<_>>() }));
     } else {
-        diagnoses.iter().for_each(|diagnosis| output::print(&to_text(diagnosis)));
+        for diagnosis in &diagnoses {
+            let mut client = flags.client.clone();
+            if client.endpoints() != [diagnosis.endpoint.as_str()] {
+                client.endpoint = Some(diagnosis.endpoint.clone());
+            }
+            output::print(&client.adviser().complete(&to_text(diagnosis)));
+        }
     }
     ExitCode::from(exit_code(&diagnoses))
 }

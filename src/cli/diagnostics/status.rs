@@ -43,7 +43,7 @@ pub(in crate::cli) async fn run(flags: &StatusFlags) -> ExitCode {
     if flags.json {
         output::print_json(&json);
     } else {
-        output::print(&to_text(&cluster));
+        output::print(&flags.client.adviser().complete(&to_text(&cluster)));
     }
     if is_healthy(&cluster.findings) { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) }
 }

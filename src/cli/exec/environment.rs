@@ -37,7 +37,10 @@ impl EnvOptions {
     pub(super) fn check(&self) -> Result<(), CommandError> {
         let key = self.env.iter().map(|name| Target::new(name)).find(|target| !target.is_folder());
         key.map_or(Ok(()), |key| {
-            Err(CommandError::Failed(format!("--env needs a folder, which ends in a slash: {}/", shown(key.name()))))
+            Err(CommandError::Failed(format!(
+                "--env needs a folder, which ends in a slash: {}",
+                key.quoted_as_folder()
+            )))
         })
     }
 
@@ -53,8 +56,8 @@ impl EnvOptions {
         for folder in self.env.iter().map(|name| Target::new(name)) {
             let variables = self.read_folder(client, &folder, outlasts_outage).await?;
             if variables.is_empty() {
-                let name = shown(folder.name());
-                empty.push(format!("--env {name}: the folder is empty. To list all keys, run: revgate ls -R"));
+                let (name, list) = (shown(folder.name()), client.adviser.command("ls -R"));
+                empty.push(format!("--env {name}: the folder is empty. To list all keys, run: {list}"));
             }
             for (name, entry) in variables {
                 if let Some(earlier) = all.get(&name).filter(|earlier| !self.env_override && earlier.key != entry.key) {

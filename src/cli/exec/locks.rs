@@ -9,7 +9,10 @@ use clap::Args;
 use crate::{
     api::{entry_json, json_write},
     cli::{
-        client::{Client, ClientError, ClientFlags, CommandError},
+        client::{
+            Client, ClientError, ClientFlags, CommandError,
+            locks::{is_lock, read},
+        },
         keys::{Pages, Target, columns, shown, write_object},
         output::write,
     },
@@ -18,7 +21,7 @@ use crate::{
         etcdserverpb::{self as pb, RangeRequest},
         mvccpb::KeyValue,
     },
-    service::lock_key::{LockKey, LockProof},
+    service::lock_key::LockKey,
     sort,
 };
 
@@ -96,33 +99,11 @@ async fn queue(client: &Client, keys: BTreeSet<Vec<u8>>) -> Result<Vec<KeyValue>
     let mut queue = Vec::new();
     for key in keys {
         if let Some(entry) = read(client, &key, 0).await?
-            && is_lock(client, &entry).await?
+            && is_lock(client, &entry, 0).await?
         {
             queue.push(entry);
         }
     }
     sort::by_key(&mut queue, |entry| entry.create_revision);
     Ok(queue)
-}
-
-async fn is_lock(client: &Client, entry: &KeyValue) -> Result<bool, ClientError> {
-    match LockKey::parse(&entry.key).and_then(|key| key.proof(entry.lease, entry.version)) {
-        None => Ok(false),
-        Some(LockProof::Complete) => Ok(true),
-        Some(LockProof::Missing(other)) => match read(client, &other, 0).await {
-            // A permission for one key does not reveal if that key is a lock.
-            Err(ClientError::Refused { status: 403, .. }) => Ok(false),
-            other => Ok(other?.is_none()),
-        },
-        Some(LockProof::FirstLease(lease)) => match read(client, &entry.key, entry.create_revision).await {
-            Err(error) if error.is_compacted() => Ok(true),
-            first => Ok(first?.is_some_and(|first| first.lease == lease)),
-        },
-    }
-}
-
-/// Reads a key at a revision. Revision 0 is the current one.
-async fn read(client: &Client, key: &[u8], revision: i64) -> Result<Option<KeyValue>, ClientError> {
-    let request = RangeRequest { key: key.to_vec().into(), revision, ..Default::default() };
-    Ok(client.range(&request).await?.kvs.into_iter().next())
 }

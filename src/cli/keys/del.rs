@@ -85,9 +85,8 @@ async fn check(client: &Client, flags: &DelFlags, target: &Target) -> Result<(),
     let response = client.range(&RangeRequest { count_only: true, ..target.request() }).await?;
     let (name, count) = (shown(target.name()), response.count);
     if !flags.recursive {
-        return Err(CommandError::Failed(format!(
-            "{name} is a folder with {count} keys. To delete them, run: revgate del -r {name}"
-        )));
+        let advice = client.adviser.advice("run: ", "del -r", &[target.name()]).unwrap_or_else(|| "add -r".into());
+        return Err(CommandError::Failed(format!("{name} is a folder with {count} keys. To delete them, {advice}")));
     }
     if count < LARGE_DELETION || confirm(&format!("Delete {count} keys in {name}? [y/N] "))? {
         return Ok(());

@@ -153,7 +153,9 @@ fn list_backup(url: &str, target: &Target, flags: &LogFlags) -> Result<(), Comma
 async fn warn_about_folder(client: &Client, key: &[u8]) -> io::Result<()> {
     let request = RangeRequest { count_only: true, ..Target::folder(key).request() };
     if client.range(&request).await.is_ok_and(|folder| folder.count > 0) {
-        write_error(&format!("warning: {0} names a key. For the folder, run: revgate log {0}/\n", shown(key)))?;
+        let advice = client.adviser.advice("run: ", "log", &[Target::folder(key).name()]);
+        let advice = advice.unwrap_or_else(|| "add a slash".into());
+        write_error(&format!("warning: {} names a key. For the folder, {advice}\n", shown(key)))?;
     }
     Ok(())
 }

@@ -39,8 +39,8 @@ pub(in crate::cli) async fn hint_at_folder(client: &Client, target: &Target) {
         matches!(response, Ok(Ok(response)) if !response.kvs.is_empty())
     };
     if !target.is_folder() && exists(&Target::folder(target.name())).await && !exists(target).await {
-        let name = shown(target.name());
-        warn(format!("{name} stands for one key, which does not exist. For the folder, write {name}/"));
+        let (name, folder) = (shown(target.name()), target.quoted_as_folder());
+        warn(format!("{name} stands for one key, which does not exist. For the folder, write {folder}"));
     }
 }
 
@@ -48,7 +48,8 @@ async fn suggestion(client: &Client, name: &[u8]) -> Result<Option<String>, Clie
     if !name.ends_with(b"/") {
         let folder = [name, b"/"].concat();
         if !keys(client, &folder, 1).await?.is_empty() {
-            return Ok(Some(format!("There is a folder with this name: revgate ls {}", shown(&folder))));
+            let advice = client.adviser.advice(": ", "ls", &[&folder]).unwrap_or_default();
+            return Ok(Some(format!("There is a folder with this name{advice}")));
         }
     }
     let parent_end = name.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);

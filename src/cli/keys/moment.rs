@@ -145,7 +145,8 @@ pub(super) async fn stored_revision_at(
 /// Explains why a read at a revision has failed. Revision 0 is the current one.
 pub(super) async fn read_error(client: &Client, target: &Target, revision: i64, error: ClientError) -> CommandError {
     if error.is(&ApiError::FutureRevision) {
-        CommandError::Failed(format!("revision {revision} does not exist yet. To list the revisions, use revgate log"))
+        let log = client.adviser.command("log");
+        CommandError::Failed(format!("revision {revision} does not exist yet. To list the revisions, use {log}"))
     } else if !error.is_compacted() {
         error.into()
     } else if revision == 0 {

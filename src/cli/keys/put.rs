@@ -156,7 +156,7 @@ fn read_stdin() -> Result<Vec<u8>, CommandError> {
 
 /// Writes the key if its condition holds. Returns the new revision of the store.
 async fn put(client: &Client, put: PutRequest, is_new: bool, if_revision: Option<i64>) -> Result<i64, CommandError> {
-    let key = shown(&put.key);
+    let (name, key) = (put.key.clone(), shown(&put.key));
     let txn = put_if(put, if is_new { Some(0) } else { if_revision });
     let response: TxnResponse = client.call_once("/v3/kv/txn", &txn).await?;
     if response.succeeded {
@@ -167,8 +167,9 @@ async fn put(client: &Client, put: PutRequest, is_new: bool, if_revision: Option
             format!("{key} already exists, at revision {}. To overwrite it, leave out --new", entry.mod_revision)
         }
         (Some(entry), Some(expected)) => format!(
-            "{key} is at revision {}, not {expected}. To see the current entry, run: revgate get -l {key}",
-            entry.mod_revision
+            "{key} is at revision {}, not {expected}{}",
+            entry.mod_revision,
+            client.adviser.advice(". To see the current entry, run: ", "get -l", &[&name]).unwrap_or_default()
         ),
         (None, _) => format!("{key} does not exist any more. To create it, use --new instead of --if-revision"),
     }))

@@ -5,7 +5,7 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 use bytes::Bytes;
 
 use super::text::shown;
-use crate::{cli::client::CommandError, mvcc::prefix_end, proto::etcdserverpb::RangeRequest};
+use crate::{cli::client::CommandError, mvcc::prefix_end, proto::etcdserverpb::RangeRequest, shell};
 
 /// A key, or a folder if the name ends in a slash. The empty name is the folder of all keys.
 #[derive(Clone, Debug)]
@@ -32,6 +32,11 @@ impl Target {
 
     pub(in crate::cli) fn name(&self) -> &[u8] {
         &self.0
+    }
+
+    /// Returns the name with a slash added, as a user must write it in a shell.
+    pub(in crate::cli) fn quoted_as_folder(&self) -> String {
+        shell::quote(OsStr::from_bytes(Target::folder(&self.0).name()))
     }
 
     pub(in crate::cli) fn is_folder(&self) -> bool {

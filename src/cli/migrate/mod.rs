@@ -110,7 +110,8 @@ async fn finish(client: Client, connection: &ClientFlags, flags: &FinishFlags) -
     let client = client.with_timeout(FINISH_WAIT_MAX);
     let after = client.post_json("/migration/finish").await.map_err(|error| match error {
         error if error.is_transient() => CommandError::Failed(format!(
-            "{error}. The takeover may have happened: run `revgate migrate status`, or repeat this command"
+            "{error}. The takeover may have happened: run `{}`, or repeat this command",
+            client.adviser.command("migrate status")
         )),
         error => error.into(),
     })?;

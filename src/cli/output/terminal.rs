@@ -8,21 +8,16 @@ use std::{
     io::{self, IsTerminal as _},
 };
 
-/// Returns true for a control character (C0, DEL, C1), a line or paragraph separator, or a character that changes the
-/// direction of text.
-fn is_unsafe(character: char) -> bool {
-    character.is_control()
-        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{206f}')
-}
+use crate::shell::is_unprintable;
 
-/// Returns bytes as text. Escapes bytes that are not UTF-8, and unsafe characters except newlines and tabs.
+/// Returns bytes as text. Escapes bytes that are not UTF-8, and unprintable characters except newlines and tabs.
 pub(in crate::cli) fn lines(bytes: &[u8]) -> String {
-    escaped(bytes, |character| is_unsafe(character) && !matches!(character, '\n' | '\t'))
+    escaped(bytes, |character| is_unprintable(character) && !matches!(character, '\n' | '\t'))
 }
 
-/// Returns a text with all unsafe characters escaped, including newlines and tabs.
+/// Returns a text with all unprintable characters escaped, including newlines and tabs.
 pub(in crate::cli) fn line(text: &str) -> String {
-    escaped(text.as_bytes(), is_unsafe)
+    escaped(text.as_bytes(), is_unprintable)
 }
 
 /// Returns a part of a line of standard output: escaped by [`line()`] on a terminal, and unchanged otherwise.
@@ -30,11 +25,11 @@ pub(in crate::cli) fn field(text: &str) -> String {
     if io::stdout().is_terminal() { line(text) } else { text.to_owned() }
 }
 
-/// Returns compact JSON with the same meaning, in which unsafe characters are escaped. They occur only in strings.
+/// Returns compact JSON with the same meaning, in which unprintable characters are escaped. They occur only in strings.
 pub(in crate::cli) fn json(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for character in text.chars() {
-        if is_unsafe(character) {
+        if is_unprintable(character) {
             // Writing to a string cannot fail.
             let _ = write!(safe, "\\u{:04x}", u32::from(character));
         } else {

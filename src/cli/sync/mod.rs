@@ -14,6 +14,7 @@ mod version;
 use std::{ffi::OsString, ops::ControlFlow, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::{Args, ValueHint};
+use rustix::{fs::Mode, process::umask};
 use tokio::time;
 
 use self::{
@@ -24,7 +25,7 @@ use self::{
 };
 use super::{
     client::{self, ClientFlags, CommandError},
-    keys::{Target, shown},
+    keys::Target,
     process::{runner::Runner, signals},
 };
 
@@ -47,9 +48,9 @@ pub(super) struct SyncFlags<const LAZY: bool = true> {
     #[arg(long)]
     allow_empty: bool,
 
-    /// Permissions of the files, as an octal number.
-    #[arg(long, value_name = "MODE", default_value = "644", value_parser = parse_mode)]
-    mode: u32,
+    /// Permissions of the files, as an octal number. The default is 644, less the bits of the umask.
+    #[arg(long, value_name = "MODE", value_parser = parse_mode)]
+    mode: Option<u32>,
 
     #[command(flatten)]
     reload: ReloadFlags,
@@ -63,15 +64,24 @@ fn parse_mode(text: &str) -> Result<u32, String> {
     mode.ok_or_else(|| "expected an octal mode that lets the owner read, such as 600 or 644".into())
 }
 
+/// Returns the mode that the umask leaves. Call it before any thread starts: only setting the umask reads it.
+fn default_mode() -> u32 {
+    let mask = umask(Mode::RWXG | Mode::RWXO);
+    umask(mask);
+    let readers = [(Mode::RGRP, 0o040), (Mode::ROTH, 0o004)].into_iter().filter(|(bit, _)| !mask.contains(*bit));
+    readers.fold(0o600, |mode, (_, bit)| mode | bit)
+}
+
 pub(super) fn run(flags: &SyncFlags) -> ExitCode {
+    let mode = flags.mode.unwrap_or_else(default_mode);
     client::run_handling_signals(&flags.client, async |client| {
         let (folder, runner) = (Target::new(&flags.folder), Runner::default());
         if !folder.is_folder() {
-            let name = shown(folder.name());
-            return Err(CommandError::Failed(format!("sync needs a folder, which ends in a slash: {name}/")));
+            let name = folder.quoted_as_folder();
+            return Err(CommandError::Failed(format!("sync needs a folder, which ends in a slash: {name}")));
         }
         let reload = Reload::new(&flags.reload, &runner, client.timeout())?;
-        let mut directory = Directory::open(&flags.directory, flags.mode, reload.is_some())?;
+        let mut directory = Directory::open(&flags.directory, mode, reload.is_some())?;
         let patience = if flags.once { client.timeout() } else { Duration::MAX };
         let reader = Reader { client: &client, target: &folder, patience };
         let mut sync = Synchronizer::new(&reader, &mut directory, reload.as_ref(), flags.allow_empty);

@@ -113,8 +113,14 @@ async fn empty_folder(client: &Client, folder: &[u8]) -> CommandError {
     let request = RangeRequest { keys_only: true, ..Target::of(key).request() };
     let is_key = !Target::of(key).is_folder() && client.range(&request).await.is_ok_and(|found| !found.kvs.is_empty());
     CommandError::No(match is_key {
-        true => format!("{0} is a key, not a folder. To see its size, run: revgate ls -l {0}", visible(key)),
-        false => format!("{} has no keys and no history. To see all folders, run: revgate du", visible(folder)),
+        true => {
+            let advice = client.adviser.advice(". To see its size, run: ", "ls -l", &[key]).unwrap_or_default();
+            format!("{} is a key, not a folder{advice}", visible(key))
+        }
+        false => {
+            let all = client.adviser.command("du");
+            format!("{} has no keys and no history. To see all folders, run: {all}", visible(folder))
+        }
     })
 }
 

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     cli::{
         client::{Client, ClientError, ClientFlags, CommandError, only_one, query_value},
-        keys::{columns, write_json},
+        keys::{Target, columns, write_json},
         output::{self, percent, write, write_error},
     },
     input::parse_bytes,
@@ -164,7 +164,8 @@ async fn set(client: &Client, flags: &SetFlags, is_json: bool) -> Result<(), Com
     let prefix = flags.prefix.as_bytes();
     let is_folder = prefix.last().is_none_or(|last| *last == b'/');
     if flags.each_child && !is_folder {
-        return Err(CommandError::Failed(format!("--each-child needs a folder: write {}/", visible(prefix))));
+        let folder = Target::of(prefix).quoted_as_folder();
+        return Err(CommandError::Failed(format!("--each-child needs a folder: write {folder}")));
     }
     let limits = flags.limits()?;
     let response =
@@ -177,10 +178,12 @@ async fn set(client: &Client, flags: &SetFlags, is_json: bool) -> Result<(), Com
         write_error(&format!("warning: {excess}\n"))?;
     }
     if !is_folder && let Some(sibling) = read_sibling(client, prefix).await {
+        let folder = Target::of(prefix).quoted_as_folder();
+        let removal = client.adviser.advice("run: ", "quota rm", &[prefix]).unwrap_or_else(|| "remove this one".into());
         let (prefix, sibling) = (visible(prefix), name_cell(&sibling));
         write_error(&format!(
             "warning: the quota also covers {sibling}, because {prefix} does not end in a slash. To limit only the \
-             folder, set a quota for {prefix}/ and run: revgate quota rm {prefix}\n"
+             folder, set a quota for {folder} and {removal}\n"
         ))?;
     }
     Ok(())
@@ -326,7 +329,7 @@ async fn remove(client: &Client, prefix: &[u8], is_json: bool) -> Result<(), Com
             let quotas = read(client, prefix, false).await?;
             let advice = match quotas.first().and_then(|quota| QuotaReport::deserialize(quota).ok()) {
                 Some(similar) => format!("Did you mean {}?", visible(&similar.prefix())),
-                None => "To see all quotas, run: revgate quota ls".to_owned(),
+                None => format!("To see all quotas, run: {}", client.adviser.command("quota ls")),
             };
             Err(CommandError::No(format!("{} has no quota. {advice}", prefix_name(prefix))))
         }

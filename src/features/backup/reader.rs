@@ -50,6 +50,8 @@ pub(crate) struct Reader {
     /// True if a selection waits for markers that are due.
     pub(super) waits: bool,
     pub(crate) checks_digest: bool,
+    /// The command of the user, for advice: its parts before and after an added option.
+    pub(crate) command: Option<[String; 2]>,
 }
 
 impl Reader {
@@ -62,6 +64,7 @@ impl Reader {
             clock: Arc::new(SystemClock::new()),
             waits: true,
             checks_digest: true,
+            command: None,
         })
     }
 

@@ -11,7 +11,7 @@ use super::{
     survey::Survey,
     target::{Cut, Target},
 };
-use crate::input::format_time;
+use crate::{input::format_time, shell::quote};
 
 const MARKER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -63,12 +63,18 @@ impl Reader {
                 let what = "is damaged: select the state with --timeline, and without --at".into();
                 return Err(BackupError::Damaged { url: self.bucket.url_of_marker(name), what });
             }
+            if named.is_none() && catalog.snapshots.is_empty() {
+                self.refuse_if_others_are_usable(&survey, catalog, &all)?;
+            }
             let order = match all.iter().all(|catalog| catalog.marker.is_some()) {
                 true => "",
                 false => ", and only upload times order those of an earlier release",
             };
-            let note =
-                format!("the backup has {} timelines{order}: to use another one, see revgate backup list", all.len());
+            let note = format!(
+                "the backup has {} timelines{order}: to use another one, see {}",
+                all.len(),
+                self.list_command()
+            );
             let unended = catalog.marker.as_ref().filter(|_| named.is_none()).and_then(|own| {
                 let earlier = self.find(&all, own.origin?.timeline).ok()?;
                 let marker = earlier.marker.as_ref().filter(|it| it.cluster != own.cluster)?;
@@ -97,8 +103,53 @@ impl Reader {
 
     pub(super) fn find<'a>(&self, all: &'a [Catalog], timeline: Timeline) -> Result<&'a Catalog, BackupError> {
         all.iter().find(|catalog| catalog.timeline == timeline).ok_or_else(|| {
-            BackupError::Refused(format!("{} has no timeline {timeline}: see revgate backup list", self.bucket.url()))
+            BackupError::Refused(format!(
+                "{} has no timeline {timeline}: see {}",
+                self.bucket.url(),
+                self.list_command()
+            ))
         })
+    }
+
+    fn list_command(&self) -> String {
+        format!("revgate backup list {}", quote(self.bucket.url()))
+    }
+
+    /// Names the timelines that can serve in place of one without a snapshot.
+    ///
+    /// None is chosen: its store may have had other data, and no marker proves the opposite for users, roles and leases.
+    fn refuse_if_others_are_usable(
+        &self,
+        survey: &Survey,
+        empty: &Catalog,
+        all: &[Catalog],
+    ) -> Result<(), BackupError> {
+        let usable = Vec::from_iter(all.iter().filter(|it| !it.snapshots.is_empty() && it.end.revision > 1));
+        let origin = survey.origin(empty.timeline);
+        let is_candidate = |catalog: &&&Catalog| {
+            origin.is_some_and(|origin| origin.timeline == catalog.timeline)
+                || !usable.iter().any(|later| survey.succeeds(later.timeline, catalog.timeline))
+        };
+        let lines = usable.iter().filter(is_candidate).map(|Catalog { timeline, end, .. }| {
+            let advice = match &self.command {
+                Some([head, tail]) => format!("{head} --timeline {timeline}{tail}"),
+                None => format!("add --timeline {timeline}"),
+            };
+            format!("\ntimeline {timeline} ends at revision {}:\n  {advice}", end.revision)
+        });
+        let lines = String::from_iter(lines);
+        if lines.is_empty() {
+            return Ok(());
+        }
+        let start = origin.filter(|origin| origin.revision > 0);
+        let start = start.map(|it| format!(" It began as a restore of revision {} of {}.", it.revision, it.timeline));
+        Err(BackupError::Refused(format!(
+            "timeline {} has no snapshot, and its store has reached revision {}.{} If that store still runs, wait for its \
+             upload. Otherwise, use another timeline, which lacks the changes of that store.{lines}",
+            empty.timeline,
+            empty.end.revision,
+            start.unwrap_or_default()
+        )))
     }
 
     /// Returns the time in which the writer may still cover the target, or an earlier writer may show that it runs.

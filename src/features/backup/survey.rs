@@ -9,7 +9,7 @@ use super::{
     names::Timeline,
     origin::Origin,
 };
-use crate::sort;
+use crate::{shell::quote, sort};
 
 /// Number of markers of a timeline that are tried, if the newest ones are damaged.
 const TRIED_MARKERS_MAX: usize = 4;
@@ -234,7 +234,7 @@ impl Survey {
     /// Returns the command that restores the newest state of a timeline.
     pub(super) fn restore_command(&self, bucket: &Bucket, timeline: Timeline) -> String {
         let key = if self.marker(timeline).is_some_and(|marker| marker.is_encrypted) { " --identity FILE" } else { "" };
-        format!("revgate backup restore {} --timeline {timeline}{key} --data-dir DIR", bucket.url())
+        format!("revgate backup restore {} --timeline {timeline}{key} --data-dir DIR", quote(bucket.url()))
     }
 
     /// Describes a timeline for an operator.

@@ -60,8 +60,9 @@ pub(crate) fn describe_contents(keys: u64, revision: i64, changed_millis: Option
 
 /// Returns the commands with which an operator decides about a member that has another past than the majority.
 pub(crate) fn describe_choices(name: &str) -> String {
+    let member = crate::shell::operands(&[name.as_bytes()]).unwrap_or_else(|| " ID".into());
     format!(
-        "If a volume is missing, mount it. To keep the data of the majority, run `revgate member del {name}` there, and \
+        "If a volume is missing, mount it. To keep the data of the majority, run `revgate member del{member}` there, and \
          restart {name} with --rejoin. To keep the data of {name}, stop all members, move the data dirs of the others \
          away, and start {name} with --force-new-cluster; if its files are damaged, restore its member/snap/db on all \
          members instead. See docs/damage.md#different-pasts."

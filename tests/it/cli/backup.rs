@@ -5,7 +5,10 @@ use std::{fs, path::Path, process::Command};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{command, revgate, run};
+use super::{
+    advice::{advice_of, paste},
+    command, revgate, run,
+};
 use crate::support::{ANSWER_MAX, Server, is_omitted, wait_until};
 
 struct Backup {
@@ -71,6 +74,33 @@ fn a_member_on_an_older_copy_of_its_files_begins_a_new_timeline() {
         backup.restored_value(&["--timeline", backup.timelines()[0]["timeline"].as_str().unwrap()]),
         "abandoned"
     );
+}
+
+#[test]
+fn commands_name_the_intact_timeline_if_the_newest_has_no_snapshot() {
+    if is_omitted() {
+        return;
+    }
+    let backup = Backup::new();
+    let server = backup.serve("data", &[]);
+    backup.save(&server, "intact", 1);
+    server.stop();
+    assert!(Command::new("cp").args(["-a", &backup.path("data"), &backup.path("copy")]).status().unwrap().success());
+    let server = backup.serve("copy", &[]);
+    backup.save(&server, "lost", 2);
+    server.stop();
+    let newest = backup.timelines()[1]["timeline"].as_str().unwrap().to_owned();
+    let server = Server::start(Path::new(&backup.path("other")));
+    let follow = |args: &[&str]| paste(&server, &advice_of(&mut revgate(&server, args)).unwrap());
+    // First the changes are still there.
+    for folder in [format!("backup/{newest}/snapshots"), format!("backup/{newest}")] {
+        fs::remove_dir_all(backup.path(&folder)).unwrap();
+        assert!(follow(&["export", "--from", &backup.url, "--", "key"]).contains("intact"));
+        assert!(follow(&["log", "key", "--from", &backup.url]).contains("put"));
+    }
+    let target = backup.path("it's restored");
+    follow(&["backup", "restore", &backup.url, "--data-dir", &target]);
+    assert_eq!(run(&Server::start(Path::new(&target)), &["get", "key"]), b"intact");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests of the client commands with real servers. They also pass against etcd, see `.ci/suites/etcd/cli_on_etcd.sh`.
 
+mod advice;
 mod backup;
 mod connection;
 mod decode;

@@ -16,6 +16,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::{
+    advice::paste,
     command,
     exec::{Running, server},
     mock, revgate, text,
@@ -156,6 +157,23 @@ fn the_mode_applies_to_files_and_directories() {
     {
         once(&server, dir.path(), &["--mode", option]);
         assert_eq!(["b/c", "b", "..data"].map(mode), expected);
+    }
+}
+
+#[test]
+fn the_umask_applies_unless_a_mode_is_given() {
+    let (dir, server) = server();
+    text(&server, "put a/b/c secret");
+    let mode = |path: &str| fs::metadata(dir.path().join("files").join(path)).unwrap().mode() & 0o777;
+    for (umask, option, expected) in [
+        ("022", "", [0o644, 0o755]),
+        ("077", "", [0o600, 0o700]),
+        ("027", "", [0o640, 0o750]),
+        ("000", "", [0o644, 0o755]),
+        ("077", "--mode 644", [0o644, 0o755]),
+    ] {
+        paste(&server, &format!("umask {umask}; revgate sync a/ '{}/files' --once {option}", dir.path().display()));
+        assert_eq!(["b/c", "..data"].map(mode), expected, "{umask} {option}");
     }
 }
 

@@ -138,9 +138,10 @@ fn a_revert_that_fails_after_the_compaction_of_its_revision_saves_the_values() {
     text(&server, "quota set app/ --keys 1");
     let (code, screen) = question.answer("y");
     assert!(code == 2 && screen.contains("was compacted meanwhile"), "{screen}");
-    let file = screen.split_once(", pass ").unwrap().1.split_once(" to `revgate import`").unwrap().0;
+    let advice = screen.split_once("run: revgate ").unwrap().1.trim_end();
+    let file = advice.strip_prefix("import app/ ").unwrap();
     text(&server, "quota rm app/");
-    text(&server, &format!("import app/ {file} --yes"));
+    text(&server, &format!("{advice} --yes"));
     std::fs::remove_file(file).unwrap();
     assert_eq!(contents(&server), "app/000=0 app/001=1 app/002=2");
 }
@@ -210,8 +211,38 @@ fn a_revert_in_several_transactions_ends_no_lease_that_it_needs() {
         json!([put("app/0", 4), put("app/z", 0), put("app/a", 1), put("app/1", 2), put("app/b", 3), {"delete": "app/x"}, {"delete": "app/y"}]),
     );
     fill(&server, 200, "");
-    text(&server, "revert app/ --revision 6 --yes");
+    text(&server, "revert app/ --revision 6 --yes --include-live-keys");
     assert_eq!(state(), expected);
+}
+
+#[test]
+fn a_revert_neither_releases_nor_acquires_a_lock() {
+    if is_omitted() {
+        return;
+    }
+    let (_dir, server) = server();
+    let send = |method, path: &str, body: &str| server.client().request(method, path, body.as_bytes()).unwrap();
+    for name in ["passed", "released"] {
+        send("PUT", &format!("/lock/app/{name}"), "anna");
+    }
+    for name in ["passed", "released"] {
+        send("DELETE", &format!("/lock/app/{name}"), "anna");
+    }
+    let names = ["expiring?ttl=600", "lasting", "passed"];
+    for name in names {
+        assert_eq!(send("PUT", &format!("/lock/app/{name}"), "ben").status, 200);
+    }
+    for key in ["list/0", "list/1"] {
+        text(&server, &format!("put app/{key} data"));
+    }
+    let plan = text(&server, "revert app/ --revision 3 --yes");
+    assert!(plan.contains("2 to delete, 4 to skip") && plan.matches("(it belongs to a lock)").count() == 4, "{plan}");
+    for name in names {
+        assert_eq!(send("PUT", &format!("/lock/app/{name}"), "cleo").text(), "ben");
+    }
+    assert_eq!(send("GET", "/lock/app/released", "").status, 404);
+    text(&server, "revert app/ --revision 3 --yes --include-live-keys");
+    assert_eq!(contents(&server), "app/passed/0=anna app/released/0=anna");
 }
 
 #[test]

@@ -92,8 +92,8 @@ impl<'a> Comparison<'a> {
             // The user may lack the permission for the folder.
             let found = client.range(&RangeRequest { revision, count_only: true, ..folder.request() }).await;
             if found.is_ok_and(|found| found.count > 0) {
-                let name = shown(target.name());
-                return Err(CommandError::No(format!("{name} is not a key. For the folder, write {name}/")));
+                let (name, folder) = (shown(target.name()), target.quoted_as_folder());
+                return Err(CommandError::No(format!("{name} is not a key. For the folder, write {folder}")));
             }
         }
         Ok(())

@@ -1,7 +1,8 @@
 //! The steps that give a folder the state of a source.
 //!
 //! A key whose lease has ended is skipped by default: such keys are locks and registrations of programs that are gone,
-//! and without a lease they would stay forever.
+//! and without a lease they would stay forever. So is a key of a program that runs: without its key, a lock gets a
+//! second holder.
 
 use std::{collections::HashMap, io};
 
@@ -10,14 +11,15 @@ use bytes::Bytes;
 use super::{
     comparison::{Comparison, Difference, Source},
     spool::{Spool, SpoolWriter},
-    step::{Action, Step},
+    step::{Action, InUse, Step},
 };
 use crate::{
     cli::{
-        client::{Client, CommandError, leases},
+        client::{Client, CommandError, leases, locks},
         keys::target::Target,
     },
     proto::mvccpb::KeyValue,
+    service::lock_key::LockProof,
     sort,
 };
 
@@ -34,6 +36,8 @@ pub(super) struct Goal<'a> {
     pub(super) deletes: bool,
     /// True if keys whose lease has ended are written without a lease.
     pub(super) drops_ended_leases: bool,
+    /// True if keys that are [`InUse`] are changed too.
+    pub(super) includes_live_keys: bool,
 }
 
 /// A complete plan.
@@ -43,6 +47,10 @@ pub(super) struct Plan<'a> {
     pub(super) revision: i64,
     /// Number of steps for each [`Action`].
     counts: [u64; 4],
+    /// True if a step is skipped because its lease has ended.
+    pub(super) skips_ended_leases: bool,
+    /// True if a step is skipped because its key is in use.
+    pub(super) skips_live_keys: bool,
     /// Largest step that writes.
     pub(super) largest: Option<Step>,
     /// All steps that write, unless they exceed [`KEPT_STEPS_BYTES_MAX`].
@@ -65,14 +73,16 @@ impl<'a> Plan<'a> {
         mut show: impl FnMut(&Step) -> io::Result<()>,
     ) -> Result<Plan<'a>, CommandError> {
         let comparison = Comparison::new(client, goal.target, goal.source, revision);
-        let mut planner = Planner { client, goal, comparison, live_leases: HashMap::new() };
+        let mut planner = Planner { client, goal, comparison, live_leases: HashMap::new(), locks: HashMap::new() };
         let (mut counts, mut largest, mut kept, mut bytes) = ([0; 4], None::<Step>, Some(Vec::new()), 0);
-        let mut freeing_steps = 0;
+        let (mut freeing_steps, mut skips_ended_leases, mut skips_live_keys) = (0, false, false);
         let mut spool = None;
         while let Some(step) = planner.next().await? {
             show(&step)?;
             counts[step.action as usize] += 1;
             if step.action == Action::Skip {
+                skips_ended_leases |= step.has_ended_lease && !goal.drops_ended_leases;
+                skips_live_keys |= step.in_use.is_some();
                 continue;
             }
             freeing_steps += u64::from(step.frees_space);
@@ -95,7 +105,18 @@ impl<'a> Plan<'a> {
             None => planner.restart(revision),
         }
         let spool = spool.and_then(|spool| spool.finish().ok());
-        Ok(Plan { revision, counts, largest, kept, returned: 0, spool, freeing_steps, planner })
+        Ok(Plan {
+            revision,
+            counts,
+            skips_ended_leases,
+            skips_live_keys,
+            largest,
+            kept,
+            returned: 0,
+            spool,
+            freeing_steps,
+            planner,
+        })
     }
 
     pub(super) fn count(&self, action: Action) -> u64 {
@@ -166,6 +187,8 @@ struct Planner<'a> {
     comparison: Comparison<'a>,
     /// True for each lease that existed when it was first needed. A second pass must give the same steps.
     live_leases: HashMap<i64, bool>,
+    /// For each version of a key that has the form of a lock's key, true if it is one. A compaction can change the answer.
+    locks: HashMap<(Bytes, i64), bool>,
 }
 
 impl Planner<'_> {
@@ -175,30 +198,67 @@ impl Planner<'_> {
 
     async fn next(&mut self) -> Result<Option<Step>, CommandError> {
         while let Some(difference) = self.comparison.next().await? {
-            let step = match difference {
-                Difference::OnlyInSource(source) => self.put(source, None).await?,
-                Difference::Changed { source, current } => self.put(source, Some(current)).await?,
-                Difference::OnlyCurrent(current) => self.goal.deletes.then(|| Step {
-                    action: Action::Delete,
-                    key: current.key,
-                    value: Bytes::new(),
-                    lease: 0,
-                    previous_lease: current.lease,
-                    revision: current.mod_revision,
-                    has_ended_lease: false,
-                    frees_space: true,
-                }),
+            let (source, current) = match difference {
+                Difference::OnlyInSource(source) => (Some(source), None),
+                Difference::Changed { source, current } => (Some(source), Some(current)),
+                Difference::OnlyCurrent(current) => (None, Some(current)),
             };
-            if step.is_some() {
-                return Ok(step);
-            }
+            let step = match (&source, &current) {
+                (Some(source), current) => self.put(source.clone(), current.as_ref()).await?,
+                (None, current) => current.as_ref().filter(|_| self.goal.deletes).map(delete),
+            };
+            let Some(step) = step else { continue };
+            let in_use = self.in_use(&step, source.as_ref(), current.as_ref()).await?;
+            return Ok(Some(if in_use.is_some() { Step { action: Action::Skip, in_use, ..step } } else { step }));
         }
         Ok(None)
     }
 
-    async fn put(&mut self, source: KeyValue, current: Option<KeyValue>) -> Result<Option<Step>, CommandError> {
+    /// Returns the reason to leave a key to its owner. A key with a lease proves that the lease exists.
+    async fn in_use(
+        &mut self,
+        step: &Step,
+        source: Option<&KeyValue>,
+        current: Option<&KeyValue>,
+    ) -> Result<Option<InUse>, CommandError> {
+        if self.goal.includes_live_keys {
+            return Ok(None);
+        }
+        let now = Source::Revision(self.comparison.revision());
+        // The lock of an ended lease is no longer in use, and has its own option.
+        let source = source.filter(|_| !step.has_ended_lease);
+        for (entry, state) in [(current, now), (source, self.goal.source)] {
+            if let Some(entry) = entry
+                && self.is_lock(entry, state).await?
+            {
+                return Ok(Some(InUse::Lock));
+            }
+        }
+        Ok((step.previous_lease != 0 && step.previous_lease != step.lease).then_some(InUse::Lease))
+    }
+
+    async fn is_lock(&mut self, entry: &KeyValue, state: Source<'_>) -> Result<bool, CommandError> {
+        let Some(proof) = locks::proof(entry) else { return Ok(false) };
+        let revision = match (state, proof) {
+            (_, LockProof::Complete) => return Ok(true),
+            (Source::Revision(revision), _) => revision,
+            (Source::Backup(_, entries) | Source::File(entries), LockProof::Missing(other)) => {
+                return Ok(entries.binary_search_by(|entry| entry.key[..].cmp(&other)).is_err());
+            }
+            (_, LockProof::FirstLease(_)) => return Ok(false),
+        };
+        let version = (entry.key.clone(), entry.mod_revision);
+        if let Some(is_lock) = self.locks.get(&version) {
+            return Ok(*is_lock);
+        }
+        let is_lock = locks::is_lock(self.client, entry, revision).await?;
+        self.locks.insert(version, is_lock);
+        Ok(is_lock)
+    }
+
+    async fn put(&mut self, source: KeyValue, current: Option<&KeyValue>) -> Result<Option<Step>, CommandError> {
         let has_ended_lease = source.lease != 0 && !self.is_live(source.lease).await?;
-        let action = match &current {
+        let action = match current {
             // Only the lease differs, and the old one cannot return.
             Some(current) if has_ended_lease && current.value == source.value => return Ok(None),
             _ if has_ended_lease && !self.goal.drops_ended_leases => Action::Skip,
@@ -206,7 +266,7 @@ impl Planner<'_> {
             None => Action::Create,
         };
         let lease = if has_ended_lease { 0 } else { source.lease };
-        let frees_space = current.as_ref().is_some_and(|current| current.value.len() > source.value.len());
+        let frees_space = current.is_some_and(|current| current.value.len() > source.value.len());
         let (revision, previous_lease) = current.map_or((0, 0), |current| (current.mod_revision, current.lease));
         Ok(Some(Step {
             action,
@@ -216,6 +276,7 @@ impl Planner<'_> {
             previous_lease,
             revision,
             has_ended_lease,
+            in_use: None,
             frees_space,
         }))
     }
@@ -227,5 +288,19 @@ impl Planner<'_> {
         let is_live = leases::exists(&leases::status(self.client, lease, false).await?);
         self.live_leases.insert(lease, is_live);
         Ok(is_live)
+    }
+}
+
+fn delete(current: &KeyValue) -> Step {
+    Step {
+        action: Action::Delete,
+        key: current.key.clone(),
+        value: Bytes::new(),
+        lease: 0,
+        previous_lease: current.lease,
+        revision: current.mod_revision,
+        has_ended_lease: false,
+        in_use: None,
+        frees_space: true,
     }
 }

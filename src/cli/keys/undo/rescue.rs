@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, BufWriter, Write as _},
+    os::unix::ffi::OsStrExt as _,
     path::PathBuf,
 };
 
@@ -30,8 +31,13 @@ pub(super) async fn rescue(client: &Client, goals: &[Goal<'_>], plans: &mut [Pla
     for (goal, plan) in goals.iter().zip(plans) {
         let name = shown(goal.target.name());
         advice += &match save(plan) {
-            Ok(path) => format!(" To restore the values of {name}, pass {} to `revgate import`.", path.display()),
-            Err(error) => format!(" The values of {name} cannot be saved: {error}."),
+            Ok(path) => {
+                let words = if name.is_empty() { "import --all-keys" } else { "import" };
+                let advice = client.adviser.advice("run: ", words, &[goal.target.name(), path.as_os_str().as_bytes()]);
+                let advice = advice.unwrap_or_else(|| format!("import the file {}", path.display()));
+                format!("\nTo restore the values of {name}, {advice}")
+            }
+            Err(error) => format!("\nThe values of {name} cannot be saved: {error}."),
         };
     }
     Some(advice)

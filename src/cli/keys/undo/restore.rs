@@ -9,7 +9,7 @@ use super::{
     comparison::Source,
     plan::{Goal, Plan},
     rescue::rescue,
-    step::{Action, Step},
+    step::{Action, InUse, Step},
 };
 use crate::{
     api::{entry_json, json_write},
@@ -41,6 +41,10 @@ pub(super) struct RestoreFlags<const LAZY: bool = true> {
     /// Also write keys whose lease has ended. They get no lease, so they never expire.
     #[arg(long)]
     drop_ended_leases: bool,
+
+    /// Also delete and overwrite keys with a live lease, and the keys of locks. A lock may then get a second holder.
+    #[arg(long)]
+    include_live_keys: bool,
 
     /// Accept an empty name, which stands for all keys of the store.
     #[arg(long)]
@@ -77,9 +81,14 @@ impl RestoreFlags {
         time: Option<&str>,
         deletes: bool,
     ) -> Result<(), CommandError> {
-        let drops_ended_leases = self.drop_ended_leases;
-        let goals =
-            Vec::from_iter(parts.iter().map(|&(target, source)| Goal { target, source, deletes, drops_ended_leases }));
+        let (drops_ended_leases, includes_live_keys) = (self.drop_ended_leases, self.include_live_keys);
+        let goals = Vec::from_iter(parts.iter().map(|&(target, source)| Goal {
+            target,
+            source,
+            deletes,
+            drops_ended_leases,
+            includes_live_keys,
+        }));
         // As `Output`, a closed pipe would count as success.
         self.run(client, &goals, time).await.map_err(|error| match error {
             CommandError::Output(_) if !self.dry_run => CommandError::Failed(error.to_string()),
@@ -153,12 +162,19 @@ impl RestoreFlags {
                 if step.has_ended_lease {
                     json_write::bool(object.name("lease_ended"), true);
                 }
+                match step.in_use {
+                    Some(InUse::Lease) => object.string("in_use", "lease"),
+                    Some(InUse::Lock) => object.string("in_use", "lock"),
+                    None => {}
+                }
             });
         }
-        let note = match (step.has_ended_lease, step.action) {
-            (false, _) => "",
-            (true, Action::Skip) => "  (its lease has ended)",
-            (true, _) => "  (without its lease, which has ended)",
+        let note = match (step.in_use, step.has_ended_lease, step.action) {
+            (Some(InUse::Lease), ..) => "  (it has a live lease)",
+            (Some(InUse::Lock), ..) => "  (it belongs to a lock)",
+            (None, false, _) => "",
+            (None, true, Action::Skip) => "  (its lease has ended)",
+            (None, true, _) => "  (without its lease, which has ended)",
         };
         write(format!("{:<6}  {}{note}\n", step.action.name(), terminal::field(&shown(&step.key))).as_bytes())
     }
@@ -187,7 +203,10 @@ impl RestoreFlags {
             Source::File(_) => format!("Import: {counts}.\n"),
         };
         text.extend(time.map(|time| format!("That revision was written at {}.\n", terminal::line(time))));
-        if count(Action::Skip) > 0 {
+        if plans.iter().any(|plan| plan.skips_live_keys) {
+            text += "To change keys with a live lease and the keys of locks too, add --include-live-keys.\n";
+        }
+        if plans.iter().any(|plan| plan.skips_ended_leases) {
             text += "To write the skipped keys without a lease, add --drop-ended-leases.\n";
         }
         write(text.as_bytes())

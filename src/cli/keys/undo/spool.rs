@@ -65,6 +65,7 @@ impl Spool {
         Ok(Some(Step {
             action: *action,
             has_ended_lease: has_ended_lease != 0,
+            in_use: None,
             frees_space: frees_space != 0,
             lease: i64::from_le_bytes(self.read_array()?),
             previous_lease: i64::from_le_bytes(self.read_array()?),

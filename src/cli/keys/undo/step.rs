@@ -25,6 +25,15 @@ impl Action {
     }
 }
 
+/// Reason why a key belongs to a running program, so that a plan skips it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum InUse {
+    /// The step would take the key from its lease.
+    Lease,
+    /// The step would release, change or acquire a lock.
+    Lock,
+}
+
 /// The planned change of one key.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
@@ -38,6 +47,7 @@ pub(super) struct Step {
     pub(super) revision: i64,
     /// True if the key has a lease in the source, and that lease no longer exists.
     pub(super) has_ended_lease: bool,
+    pub(super) in_use: Option<InUse>,
     /// True if the step makes the folder smaller. These steps come first, so that the others fit into its quota.
     pub(super) frees_space: bool,
 }
