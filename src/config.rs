@@ -1,8 +1,9 @@
 //! Settings of one member, with all defaults applied. Names of numbers contain the unit, such as `bytes` or `percent`.
 //!
 //! The `cli` module reads them from flags, the environment and the configuration file. The defaults are in
-//! `cli/flags.rs` and `cli/settings.rs`. Settings that etcd has too use etcd's defaults.
+//! `cli/flags.rs` and `cli/settings.rs`. Settings that etcd has too use etcd's defaults, except those for access.
 
+mod exposure;
 mod settings;
 mod tls_policy;
 
@@ -10,7 +11,8 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 pub use self::settings::Settings;
 pub(crate) use self::{
-    settings::{BackupConfig, FollowConfig, IntegrityConfig, OidcConfig, TraceOptions},
+    exposure::{Visitor, is_loopback},
+    settings::{BackupConfig, FollowConfig, IntegrityConfig, OidcConfig, RootPassword, TraceOptions},
     tls_policy::*,
 };
 
@@ -132,6 +134,8 @@ pub struct PeerConfig {
     pub allowed_names: Vec<String>,
     /// The certificate of a peer must be valid for one of these hosts. An empty list allows all.
     pub allowed_hosts: Vec<String>,
+    /// True if other machines may use the peer port without a certificate.
+    pub allows_anonymous: bool,
     /// Behavior with an empty data dir.
     pub first_start: FirstStart,
     /// True if the peer URLs of this member are set to a value other than the default.
@@ -147,10 +151,12 @@ pub struct PeerConfig {
 /// List of allowed values: page origins (CORS), or host names of requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Allowed {
-    /// Every value is allowed.
+    /// The values that stand for this machine.
     #[default]
+    Local,
+    /// Every value is allowed.
     Any,
-    /// Only these values are allowed.
+    /// The values that the operator has listed.
     Only(Vec<String>),
 }
 
@@ -159,10 +165,10 @@ pub enum Allowed {
 pub struct Transport {
     /// Certificates of the `https` and `unixs` listeners.
     pub tls: Option<TlsFiles>,
+    /// True if other machines are served without a login or a certificate.
+    pub allows_anonymous: bool,
     /// Origins whose web pages may use the API (CORS).
     pub cors: Allowed,
-    /// Origins whose web pages may use the plain HTTP API. By default, there are none. Those of `cors` may read it.
-    pub plain_cors: Allowed,
     /// Host names that are accepted in requests without TLS.
     pub hosts: Allowed,
     /// True if the JSON API is served; health checks and metrics always are.
@@ -214,9 +220,9 @@ impl Default for Transport {
     fn default() -> Transport {
         Transport {
             tls: None,
-            cors: Allowed::Any,
-            plain_cors: Allowed::Only(Vec::new()),
-            hosts: Allowed::Any,
+            allows_anonymous: false,
+            cors: Allowed::Local,
+            hosts: Allowed::Local,
             gateway: true,
             plain_http: true,
             console: Some(ConsoleConfig::default()),

@@ -59,7 +59,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
 ];
 
 /// Options in `revgate serve -h`, each with a description of one line.
-const COMMON_OPTIONS: [(&str, &str); 14] = [
+const COMMON_OPTIONS: [(&str, &str); 15] = [
     ("config_file", "YAML file with options"),
     ("data_dir", "Directory of the store"),
     ("listen_client_urls", "URLs on which clients connect"),
@@ -67,6 +67,7 @@ const COMMON_OPTIONS: [(&str, &str); 14] = [
     ("cert_file", "Certificate for https"),
     ("key_file", "Its private key"),
     ("root_password_file", "Require a login from the start"),
+    ("allow_anonymous", "Serve other machines without a login"),
     ("quota_backend_bytes", "Largest size of the store"),
     ("auto_compaction_retention", "History to keep"),
     ("backup_url", "Target of the continuous backup"),

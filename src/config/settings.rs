@@ -45,18 +45,31 @@ pub struct Settings {
     pub(crate) trace_options: TraceOptions,
     /// Time for which this member must run a new release before the feature level rises.
     pub(crate) upgrade_hold: Duration,
-    /// File with the password with which the member enables authentication before it serves clients.
-    pub(crate) root_password_file: Option<PathBuf>,
+    /// The password with which the member enables authentication before it serves clients.
+    pub(crate) root_password_file: Option<RootPassword>,
     /// Longest time for which a signal waits until the other members have a quorum without this one.
     pub(crate) quorum_wait: Duration,
     /// True if the peer port serves the hooks of the Helm chart.
     pub(crate) serves_hooks: bool,
-    /// True if listeners for metrics name prefixes even while authentication is enabled.
+    /// True if listeners for metrics name prefixes even to clients that may not read keys.
     pub(crate) publishes_prefixes: bool,
     /// True if the member compacts the oldest history before it reaches a limit; `None` lets the store decide.
     pub(crate) compacts_before_full: Option<bool>,
     /// Id of the cluster that has replaced this member, until the data has arrived. No flag sets this.
     pub(crate) repairing_from: Option<u64>,
+}
+
+/// The first password of the user root.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum RootPassword {
+    File(PathBuf),
+    Text(String),
+}
+
+impl std::fmt::Debug for RootPassword {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RootPassword").finish_non_exhaustive()
+    }
 }
 
 /// The etcd that a member follows.

@@ -29,7 +29,7 @@ use crate::{
     apply::{Applier, ReplicatedState},
     auth::{AuthStore, oidc::OidcTokens},
     bolt::{self, Db},
-    config::{Config, OidcConfig, QUOTA_DEFAULT_BYTES, Settings},
+    config::{Config, OidcConfig, QUOTA_DEFAULT_BYTES, RootPassword, Settings},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
     disk::Disk,
     features::{
@@ -99,7 +99,7 @@ impl Engine {
         let download_path = member_dir.join(layout::SOURCE_SNAPSHOT_FILE);
         let link = |follow| dialer(follow).map(|dial| Link::new(config, follow, dial, download_path.clone()));
         let link = config.follow.as_ref().map(link).transpose()?;
-        let root_password = config.root_password_file.as_deref().map(read_password).transpose()?;
+        let root_password = config.root_password_file.as_ref().map(read_password).transpose()?;
         config
             .oidc
             .iter()
@@ -228,6 +228,11 @@ impl Engine {
         }
     }
 
+    /// Returns true if a running cluster has given this member its id during this start.
+    pub(super) fn has_joined(&self) -> bool {
+        self.peers.has_joined
+    }
+
     /// Returns true if the member has failed because of its files, and other members or other files have the data.
     pub(super) fn can_repair(&self) -> bool {
         let has_source = self.services.core.has_other_voters() || self.site.memory.lock().is_restart_planned;
@@ -334,8 +339,12 @@ fn index_file<'a>(disk: &'a dyn Disk, path: &'a Path, members: &Members) -> Inde
     IndexFile { disk, path, cluster_id: members.cluster_id(), member_id: members.local_id() }
 }
 
-fn read_password(path: &Path) -> Result<Zeroizing<String>, ServerError> {
+fn read_password(source: &RootPassword) -> Result<Zeroizing<String>, ServerError> {
     const FILE_BYTES_MAX: u64 = 4 << 10;
+    let path = match source {
+        RootPassword::File(path) => path,
+        RootPassword::Text(password) => return Ok(Zeroizing::new(password.clone())),
+    };
     let failed =
         |why: String| ServerError::Worker(format!("cannot use --root-password-file {}: {why}", path.display()));
     let content = Zeroizing::new(text::read_file(path, FILE_BYTES_MAX).map_err(|error| failed(error.to_string()))?);

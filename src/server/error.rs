@@ -53,6 +53,12 @@ pub enum ServerError {
         path.display()
     )]
     NotEmptyForFollow { path: PathBuf },
+    /// A listener accepts clients who need a login, but the store has none.
+    #[error("cannot serve the clients of {url}: {advice}")]
+    OpenStore { url: String, advice: String },
+    /// The peer port would be open to other machines.
+    #[error("--listen-peer-urls: {0}")]
+    OpenPeerPort(String),
     /// The keys of signed tokens could not be read or are invalid.
     #[error("--auth-token: {0}")]
     AuthTokens(String),

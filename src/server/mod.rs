@@ -18,6 +18,7 @@ mod listen;
 mod memory_limit;
 mod monitor;
 pub(crate) mod offline;
+mod open_store;
 mod ownership;
 pub(crate) mod panic_hook;
 mod peers;
@@ -120,17 +121,19 @@ impl Server {
     }
 
     async fn start_with_on(mut disk: Arc<dyn Disk>, config: Settings) -> Result<Server, ServerError> {
+        config.check_peer_port().map_err(ServerError::OpenPeerPort)?;
         if config.skips_syncs {
             tracing::warn!(
                 "--unsafe-no-fsync is set: a power failure can lose acknowledged writes, or the whole store"
             );
             disk = Arc::new(UnsyncedDisk(disk));
         }
-        Box::pin(Server::start_in(Lifecycle::new(Arc::new(RealHost(disk)), config))).await
+        Box::pin(Server::start_in(Lifecycle::new(Arc::new(RealHost(disk)), config), true)).await
     }
 
-    /// Starts a member. If its files are damaged and it belongs to a cluster, replaces them first.
-    async fn start_in(mut lifecycle: Lifecycle) -> Result<Server, ServerError> {
+    /// Starts a member. If its files are damaged and it belongs to a cluster, replaces them first. `is_first` is false
+    /// for the start after a repair.
+    async fn start_in(mut lifecycle: Lifecycle, is_first: bool) -> Result<Server, ServerError> {
         start_blocking_threads().map_err(|error| ServerError::Worker(format!("cannot start a thread: {error}")))?;
         let config = &lifecycle.site.config.clone();
         let (begun, listeners, metrics, tls, engine) = loop {
@@ -149,6 +152,8 @@ impl Server {
         let (urls, metrics_urls) = (listeners.urls.clone(), listeners.metrics_urls.clone());
         let (state, services) = (&engine.state, &engine.services);
         let serve = async {
+            // A member that has just joined may already count for the quorum.
+            Box::pin(open_store::check(&services.core, is_first && !engine.has_joined())).await?;
             let tls = tls::or_self_signed(tls, config, &metrics)?;
             if engine.data_dir.has_separate_log() {
                 store_log_position(&state.store, config.request_timeout()).await?;
@@ -265,7 +270,7 @@ impl Server {
         let threads = http.drain(REPAIR_DRAIN_TIMEOUT).await;
         drop(socket_files);
         lifecycle.close(engine, threads).await?;
-        Box::pin(Server::start_in(lifecycle)).await
+        Box::pin(Server::start_in(lifecycle, false)).await
     }
 
     /// Waits until this member is removed from its cluster. The caller must then stop the server.

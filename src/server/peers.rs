@@ -37,6 +37,7 @@ const ORPHAN_ELECTION_TIMEOUTS: u32 = 10;
 #[derive(Debug)]
 pub(super) struct PeerPort {
     pub(super) server: Arc<PeerServer>,
+    pub(super) has_joined: bool,
     _opening: Option<AbortOnDropHandle<()>>,
 }
 
@@ -70,7 +71,7 @@ impl PeerPort {
         tracing::info!(member_id = format!("{:x}", identity.member_id), "joined a cluster as a learner");
         port.server.close().await;
         state.members = Arc::new(identity::joined(identity, config));
-        PeerPort::start(host, &state.members, config, metrics)
+        Ok(PeerPort { has_joined: true, ..PeerPort::start(host, &state.members, config, metrics)? })
     }
 
     fn start(
@@ -82,11 +83,11 @@ impl PeerPort {
         let server = Arc::new(host.start_peers(Arc::clone(members), config, metrics)?);
         if members.voters() != [members.local_id()].into() {
             host.open_peer_port(&server, config)?;
-            return Ok(PeerPort { server, _opening: None });
+            return Ok(PeerPort { server, has_joined: false, _opening: None });
         }
         let opening =
             task::spawn(open_when_needed(Arc::clone(host), Arc::clone(&server), Arc::clone(members), config.clone()));
-        Ok(PeerPort { server, _opening: Some(AbortOnDropHandle::new(opening)) })
+        Ok(PeerPort { server, has_joined: false, _opening: Some(AbortOnDropHandle::new(opening)) })
     }
 }
 
@@ -95,9 +96,7 @@ impl PeerPort {
 async fn open_when_needed(host: Arc<dyn Host>, server: Arc<PeerServer>, members: Arc<Members>, config: Settings) {
     // A removed member that returns must learn of its removal.
     let expects_peers = config.initial_cluster.len() > 1 || (members.has_removed() && config.peers.has_advertised_urls);
-    let has_authority = config.peers.tls.as_ref().is_some_and(|tls| tls.trusted_ca.is_some());
-    let requires_certificates = has_authority && config.peers.listen_urls.iter().all(ListenUrl::is_tls);
-    if !expects_peers && !requires_certificates {
+    if !expects_peers && !config.verifies_peers() {
         members.first_peer().wait().await;
     }
     while let Err(error) = host.open_peer_port(&server, &config) {

@@ -13,7 +13,10 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
-use crate::config::{Config, Settings, Transport};
+use crate::{
+    config::{Config, Settings, Transport},
+    shell,
+};
 
 use super::{Server, ServerError, systemd};
 
@@ -59,6 +62,7 @@ async fn serve(config: Settings) -> u8 {
         }
     };
     let (transport, is_named_etcd) = (config.transport.clone(), config.is_named_etcd);
+    let has_password = config.root_password_file.is_some();
     let mut starting = Server::start_with(config).boxed_local();
     let (mut is_first, mut is_announced) = (true, false);
     let server = loop {
@@ -78,7 +82,7 @@ async fn serve(config: Settings) -> u8 {
             code = signals.next() => return code,
         };
         if std::mem::take(&mut is_first) {
-            greet(&server, &transport);
+            greet(&server, &transport, has_password);
         }
         let announce = async {
             // A rolling restart stops the next member at these signals, so they need a quorum.
@@ -132,7 +136,7 @@ fn report_failure(reason: &str) -> u8 {
 }
 
 /// Prints the URLs, the data dir and the first steps to standard output.
-fn greet(server: &Server, transport: &Transport) {
+fn greet(server: &Server, transport: &Transport, has_password: bool) {
     let listening = server.urls();
     let data_dir = std::path::absolute(server.data_dir()).unwrap_or_else(|_| server.data_dir().to_owned());
     let metrics = match server.metrics_urls() {
@@ -143,7 +147,7 @@ fn greet(server: &Server, transport: &Transport) {
         "revgate listens on {}\n{metrics}its data is in {}\n{}",
         listening.join(", "),
         data_dir.display(),
-        first_steps(listening, transport),
+        first_steps(listening, transport, has_password),
     );
     let mut out = io::stdout().lock();
     if let Err(error) = out.write_all(lines.as_bytes()).and_then(|()| out.flush()) {
@@ -152,26 +156,26 @@ fn greet(server: &Server, transport: &Transport) {
 }
 
 /// Returns lines with commands to try and with the URL of the console, as far as the member serves them.
-fn first_steps(urls: &[String], transport: &Transport) -> String {
+fn first_steps(urls: &[String], transport: &Transport, has_password: bool) -> String {
     let Some(url) = urls.first() else { return String::new() };
-    let target = curl_target(url);
+    let (target, user) = (curl_target(url), if has_password { " --user root" } else { "" });
     if !transport.plain_http {
         return match (transport.gateway, url.starts_with("http")) {
-            (true, true) => format!("try: revgate put greeting hello --endpoint {url}\n"),
-            _ => format!("try: etcdctl put greeting hello --endpoints {url}\n"),
+            (true, true) => format!("try: revgate put greeting hello --endpoint {url}{user}\n"),
+            _ => format!("try: etcdctl put greeting hello --endpoints {url}{user}\n"),
         };
     }
     let has_console = transport.gateway && transport.console.is_some();
     let console = urls.iter().find(|url| has_console && url.starts_with("http"));
     let console = console.map(|url| format!("the console is at {url}/console/\n")).unwrap_or_default();
-    format!("try: curl -X PUT -d hello {target}/kv/greeting\n     curl {target}/kv/greeting\n{console}")
+    format!("try: curl{user} -X PUT -d hello {target}/kv/greeting\n     curl{user} {target}/kv/greeting\n{console}")
 }
 
 /// Returns the arguments with which curl connects to the URL of a listener.
 fn curl_target(url: &str) -> String {
     match url.split_once("://") {
-        Some(("unix", path)) => format!("--unix-socket '{path}' http://localhost"),
-        Some(("unixs", path)) => format!("--unix-socket '{path}' https://localhost"),
+        Some(("unix", path)) => format!("--unix-socket {} http://localhost", shell::quote(path)),
+        Some(("unixs", path)) => format!("--unix-socket {} https://localhost", shell::quote(path)),
         _ => url.to_owned(),
     }
 }
@@ -222,7 +226,7 @@ mod tests {
 
     #[test]
     fn the_first_steps_use_only_what_the_member_serves() {
-        let steps = |url: &str, transport| first_steps(&[url.to_owned()], &transport);
+        let steps = |url: &str, transport| first_steps(&[url.to_owned()], &transport, false);
         let (url, all) = ("http://h:1", Transport::default);
         let curl = "try: curl -X PUT -d hello http://h:1/kv/greeting\n     curl http://h:1/kv/greeting\n";
         assert_eq!(steps(url, all()), format!("{curl}the console is at http://h:1/console/\n"));
@@ -230,6 +234,7 @@ mod tests {
         assert_eq!(steps(url, Transport { gateway: false, ..all() }), curl);
         let expected = "try: revgate put greeting hello --endpoint http://h:1\n";
         assert_eq!(steps(url, Transport { plain_http: false, ..all() }), expected);
-        assert!(steps("unix:///s", all()).ends_with("curl --unix-socket '/s' http://localhost/kv/greeting\n"));
+        assert_eq!(first_steps(&[url.to_owned()], &all(), true).matches("curl --user root ").count(), 2);
+        assert!(steps("unix:///a b", all()).ends_with("curl --unix-socket '/a b' http://localhost/kv/greeting\n"));
     }
 }

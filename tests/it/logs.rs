@@ -327,7 +327,7 @@ fn names_the_flag_for_origins_once() {
         ("own", "POST /v3/kv/put"),
     ];
     for (flag, expected) in
-        [("--cors=", [0, 0, 1, 1, 0]), ("--cors=*", [0; 5]), ("--cors=http://writer", [1, 1, 0, 1, 0])]
+        [("--cors=", [1, 1, 1, 1, 0]), ("--cors=*", [0; 5]), ("--cors=http://writer", [1, 1, 0, 1, 0])]
     {
         let dir = tempfile::tempdir().unwrap();
         let server = Server::start_with(dir.path(), &[flag]);

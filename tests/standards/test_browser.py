@@ -128,8 +128,8 @@ def test_an_allowed_origin_can_send_every_header(page, guarded, name, request_):
     assert blocked_headers(page("allowed"), guarded, request_.format(name), REQUEST_HEADERS) == []
 
 
-@pytest.mark.parametrize("request_", ["POST /v3/kv/put", "GET /kv/{}"])
-def test_without_a_list_of_origins_any_page_can_send_every_header(page, member, name, request_):
+@pytest.mark.parametrize("request_", [*WRITES, "GET /kv/{}"])
+def test_without_a_list_of_origins_a_page_on_loopback_can_send_every_header(page, member, name, request_):
     assert blocked_headers(page("other"), member, request_.format(name), REQUEST_HEADERS) == []
 
 
@@ -169,17 +169,3 @@ def test_a_refused_origin_can_send_and_read_nothing(page, guarded, name, request
     before, headers = Client(guarded.port).revision(), REQUEST_HEADERS | {"Accept-Language": "en"}
     assert blocked_headers(page("other"), guarded, request_.format(name), headers) == list(headers)
     assert Client(guarded.port).revision() == before
-
-
-@pytest.mark.parametrize("request_", WRITES[:2])
-def test_without_a_list_of_origins_no_page_can_write_by_url(page, member, name, request_):
-    before = Client(member.port).revision()
-    blocked_headers(page("other"), member, request_.format(name), REQUEST_HEADERS)
-    assert Client(member.port).revision() == before
-
-
-@pytest.mark.parametrize("request_", [*WRITES, "GET /kv/{}"])
-def test_no_page_can_pose_as_a_proxy(page, guarded, member, name, request_):
-    headers = {"X-Forwarded-Host": "app.example", "X-Forwarded-Proto": "https", "X-Forwarded-Prefix": "/store"}
-    for server in (guarded, member):
-        assert blocked_headers(page("allowed"), server, request_.format(name), headers) == list(headers)

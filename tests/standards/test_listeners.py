@@ -5,7 +5,7 @@ import re
 import subprocess
 
 import pytest
-from certificates import Authority
+from kit.certificates import Authority
 from kit.launcher import Process
 from members import REVGATE, environment
 
@@ -64,6 +64,7 @@ class Network:
         member = self.start(
             program,
             "single",
+            *["--allow-anonymous"] * (program == "revgate"),
             f"--listen-client-urls={urls(CLIENT)}",
             f"--listen-client-http-urls={urls(HTTP)}",
             f"--listen-metrics-urls={urls(METRICS)}",

@@ -76,7 +76,7 @@ def differences(path, get, head):
     [
         *((*listener, {}) for listener in LISTENERS),
         ("client", "http1", {"accept-encoding": "gzip"}),
-        ("client", "http2", {"if-none-match": "*", "origin": "http://app.example"}),
+        ("client", "http2", {"if-none-match": "*", "origin": "http://localhost:5173"}),
     ],
     ids=str,
 )

@@ -1,8 +1,8 @@
 """The variables OTEL_EXPORTER_OTLP_*, and values of any variable that must not stop a member."""
 
 import pytest
-from certificates import Authority
 from collector import SAMPLED, Collector, put_and_stop
+from kit.certificates import Authority
 from kit.client import Client, until
 from members import new_member, warnings
 

@@ -3,7 +3,7 @@
 from kit.client import send
 from servers import EVENTS, basic, exchange, open_socket
 
-FRIEND, STRANGER = "https://friend.example", "https://stranger.example"
+FRIEND, STRANGER = "https://friend.example", "http://localhost:5173"
 
 
 def test_an_outdated_signed_token_asks_for_a_login(start, tmp_path):
@@ -28,7 +28,7 @@ def test_a_cookie_authorizes_only_reads_of_known_pages(start):
         ("GET", EVENTS, 200),
         ("GET", {"Sec-Fetch-Site": "same-origin"}, 200),
         ("GET", {**EVENTS, "Origin": FRIEND}, 200),
-        ("GET", {**EVENTS, "Origin": STRANGER}, 401),
+        ("GET", {**EVENTS, "Origin": STRANGER}, 403),
         ("GET", {**EVENTS, "Sec-Fetch-Site": "cross-site"}, 401),
         ("GET", {**EVENTS, "Authorization": "wrong"}, 401),
         ("GET", {}, 401),
@@ -44,10 +44,10 @@ def test_a_cookie_authorizes_only_reads_of_known_pages(start):
 
 
 def test_a_cookie_authorizes_no_write_over_a_socket_of_another_site(start):
-    for flags in ([], [f"--cors={FRIEND}"]):
-        store = start(*flags)
+    for page, flags in ((STRANGER, []), (FRIEND, ["--cors=*"]), (FRIEND, [f"--cors={FRIEND}"])):
+        store, is_listed = start(*flags), page in str(flags)
         store.enable_auth()
         cookie = {"Cookie": f"token={store.token('alice')}"}
-        for origin, name, succeeds in ((store.url, "put", True), (FRIEND, "put", False), (FRIEND, "range", flags)):
+        for origin, name, succeeds in ((store.url, "put", True), (page, "put", False), (page, "range", is_listed)):
             socket = open_socket(f"{store.url}/v3/kv/{name}?require_leader", {**cookie, "Origin": origin})
-            assert (b'"header"' in exchange(socket, {"key": "YXBwL2E="})) == bool(succeeds), (flags, origin, name)
+            assert (b'"header"' in exchange(socket, {"key": "YXBwL2E="})) == succeeds, (flags, origin, name)

@@ -67,8 +67,8 @@ def terminal(tmp_path):
 def test_the_readme_prints_what_it_shows(page, tmp_path):
     readme = ROOT / "README.md"
     serve, test = simple_commands(blocks(readme.read_text())[0][1])
-    assert (serve[:4], test) == (["cargo", "run", "--release", "--"], ["cargo", "test"])
-    with contextlib.closing(Member([REVGATE, *serve[4:]], tmp_path / "data", has_peers=False)) as member:
+    assert (serve, test) == (["cargo", "run", "--release"], ["cargo", "test"])
+    with contextlib.closing(Member([REVGATE], tmp_path / "data", has_peers=False)) as member:
         member.start().wait_ready(member.is_ready)
         address = ("localhost:2379", f"localhost:{member.port}")
         commands = examples(readme.read_text().replace(*address))
@@ -119,7 +119,7 @@ def site(tmp_path):
 
 
 def test_the_shared_list_survives_the_kill_of_a_member(start, page, site, tmp_path):
-    store = start(f"--cors={site}", size=3)
+    store = start(size=3)
     store.enable_auth("list/")
     html = (ROOT / "examples/list.html").read_text()
     assert len(html.splitlines()) <= 30
@@ -161,18 +161,18 @@ def test_the_shared_list_survives_the_kill_of_a_member(start, page, site, tmp_pa
     shows(0, "Online: root")
 
 
-def open_mirror(page, directory):
-    """Opens a file, which has another origin than the store, with the function `mirror`."""
+def open_mirror(page, site, directory):
+    """Opens a page, which has another origin than the store, with the function `mirror`."""
     module = (ROOT / "examples/mirror.mjs").read_text()
     (directory / "page.html").write_text(f'<script type="module">{module}; window.mirror = mirror</script>')
-    page("goto", (directory / "page.html").as_uri())
+    page("goto", f"{site}/page.html")
 
 
-def test_one_page_mirrors_20_folders(start, page, tmp_path):
+def test_one_page_mirrors_20_folders(start, page, site, tmp_path):
     store = start()
     store.enable_auth()
     proxy = store.proxy("nginx")
-    open_mirror(page, tmp_path)
+    open_mirror(page, site, tmp_path)
     script = """
         states = Array(20).fill(null);
         states.forEach(async (_, i) => {
@@ -189,10 +189,10 @@ def test_one_page_mirrors_20_folders(start, page, tmp_path):
     until(lambda: not any(page("evaluate", "states")), "all folders are stale")
 
 
-def test_a_mirror_over_a_socket_reports_a_refusal_and_ends_on_its_signal(start, page, tmp_path):
+def test_a_mirror_over_a_socket_reports_a_refusal_and_ends_on_its_signal(start, page, site, tmp_path):
     store = start()
     store.enable_auth()
-    open_mirror(page, tmp_path)
+    open_mirror(page, site, tmp_path)
     script = """(async ([url, folder, password]) => {
         const [stop, login] = [new AbortController(), password && (() => ({ name: "alice", password }))];
         let last;

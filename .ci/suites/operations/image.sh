@@ -52,7 +52,7 @@ write_and_read() {
 
 # The backup job connects to a host name. A static binary must resolve it without system libraries.
 resolves_names() {
-    echo '127.0.0.1 kv.test' >"$TREE/etc/hosts" && "${IN_IMAGE[@]}" revgate snapshot save /data/by-name --endpoint "http://kv.test:$PORT"
+    echo '127.0.0.1 kv-test' >"$TREE/etc/hosts" && "${IN_IMAGE[@]}" revgate snapshot save /data/by-name --endpoint "http://kv-test:$PORT"
 }
 
 check "the context has only sources" context_has_only_sources

@@ -27,6 +27,8 @@ use crate::{
         workers,
         write_timeout::Stalled,
     },
+    api::request::hosts::Entrance,
+    config::{Visitor, is_loopback},
     error::ApiError,
     limits::{self, Hold, LimitKind},
     service::ClientKey,
@@ -59,6 +61,8 @@ pub(crate) struct Admission {
     pub(crate) assignment: workers::Assignment,
     /// Address of the client.
     pub(crate) peer: SocketAddr,
+    /// True for a Unix socket.
+    pub(crate) is_unix: bool,
     /// Routes that the listener serves.
     pub(crate) serves: Serves,
 }
@@ -69,6 +73,8 @@ pub(crate) struct Connection {
     api: Arc<Api>,
     admission: Admission,
     security: Security,
+    /// True if the client is served only while authentication is enabled.
+    needs_login: bool,
     has_refused_watch: AtomicBool,
     uploads: Uploads,
     stalled: Stalled,
@@ -97,6 +103,7 @@ impl Connection {
         api.metrics.http_connections.inc();
         let control = ConnectionControl::with_member(&api.shutting_down, &api.abort, memory);
         let connection = Arc::new(Connection {
+            needs_login: api.services.core.settings.needs_login(visitor(admission.peer, &security)),
             id: admission.connections.last_id.fetch_add(1, Ordering::Relaxed) + 1,
             opened_at: Instant::now(),
             active_after_ms: AtomicU64::new(0),
@@ -226,6 +233,34 @@ impl Connection {
         &self.body_slot
     }
 
+    pub(crate) fn visitor(&self) -> Visitor {
+        visitor(self.peer(), &self.security)
+    }
+
+    /// Fails if the client needs a login, and the store has none. Authentication can be disabled at any time, so a
+    /// stream must ask again for each message.
+    #[inline]
+    pub(crate) fn check_served(&self) -> Result<(), ApiError> {
+        if self.is_served() { Ok(()) } else { Err(self.refuse()) }
+    }
+
+    pub(crate) fn is_served(&self) -> bool {
+        !self.needs_login || self.api.services.core.has_authentication()
+    }
+
+    #[cold]
+    fn refuse(&self) -> ApiError {
+        let advice = self.api.services.core.settings.login_advice();
+        self.api.access.log_refused_client(self.peer().ip(), &advice);
+        ApiError::Forbidden(advice)
+    }
+
+    /// Returns the facts for the check of host names, or `None` with TLS: the client has verified the name.
+    pub(crate) fn entrance(&self) -> Option<Entrance> {
+        let is_loopback = !self.admission.is_unix && self.peer().ip().is_loopback();
+        (!self.is_tls()).then_some(Entrance { is_loopback, serves_clients: self.serves() == Serves::Everything })
+    }
+
     pub(crate) fn is_tls(&self) -> bool {
         matches!(self.security, Security::Tls { .. })
     }
@@ -241,6 +276,11 @@ impl Connection {
             Security::None => None,
         }
     }
+}
+
+fn visitor(peer: SocketAddr, security: &Security) -> Visitor {
+    let has_certificate = matches!(security, Security::Tls { has_certificate: true, .. });
+    Visitor { is_local: is_loopback(peer.ip()), has_certificate }
 }
 
 impl Drop for Connection {

@@ -108,7 +108,7 @@ impl Api {
         Ok(Api {
             limits: Limits::new(request_bytes_max, services.kv.txn_ops_max()),
             call_log,
-            access: Access::new(transport),
+            access: Access::new(transport, &services.core.settings),
             logins: Logins::new()?,
             shutting_down: CancellationToken::new(),
             calls: TaskTracker::new(),

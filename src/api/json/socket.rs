@@ -20,7 +20,7 @@ use crate::{
             split::Splitter,
             stream_messages::{self, JsonEncoder},
         },
-        connection::exchange::Exchange,
+        connection::{connections::Connection, exchange::Exchange},
         pipeline::{
             call::{Call, within},
             range,
@@ -181,12 +181,17 @@ async fn send_deliveries(
 
 async fn keep_alive(requests: &mut SocketRequests<'_, '_>, mut call: Box<Call>) -> Result<(), ApiError> {
     let (renewals, mut stream) = (call.renewals(), call.open_stream(StreamKind::Responses));
+    let connection = Arc::clone(&call.connection);
     call.finish(UPGRADED, None);
-    stream.run(send_renewals(requests, renewals)).await.map(drop)
+    stream.run(send_renewals(requests, renewals, &connection)).await.map(drop)
 }
 
 /// Sends one response for each JSON value.
-async fn send_renewals(requests: &mut SocketRequests<'_, '_>, mut renewals: Renewals) -> Result<Option<()>, ApiError> {
+async fn send_renewals(
+    requests: &mut SocketRequests<'_, '_>,
+    mut renewals: Renewals,
+    connection: &Connection,
+) -> Result<Option<()>, ApiError> {
     loop {
         // The renewals of one message share a batch.
         while renewals.takes_requests()
@@ -202,7 +207,10 @@ async fn send_renewals(requests: &mut SocketRequests<'_, '_>, mut renewals: Rene
                 Some(response) => requests.client.send(requests.reader.annotate(stream_messages::result(&response?))).await?,
                 None => return Ok(None),
             },
-            request = requests.next(), if takes_requests => renewals.receive(request?),
+            request = requests.next(), if takes_requests => {
+                connection.check_served()?;
+                renewals.receive(request?);
+            }
         }
     }
 }

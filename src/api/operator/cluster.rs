@@ -4,17 +4,14 @@
 //! A value that is not known is `null`. `revgate status` and `revgate doctor` read the same types, also from members of
 //! other releases.
 
-use std::sync::Arc;
-
 use axum::{
     Json,
-    extract::State,
     response::{IntoResponse as _, Response},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    api::{connection::state::Api, operator::observer::Observer},
+    api::operator::observer::Observer,
     error::ApiError,
     features::upgrade::UpgradeStatus,
     service::{ClusterCheck, ClusterFinding, ClusterView, MemberView},
@@ -23,8 +20,8 @@ use crate::{
 const DAY_SECS: u64 = 86_400;
 
 /// Responds to `GET /debug/cluster`.
-pub(super) async fn cluster(State(api): State<Arc<Api>>, Observer(caller): Observer) -> Result<Response, ApiError> {
-    let (_, view) = api.services.status.cluster(&caller).await?;
+pub(super) async fn cluster(observer: Observer) -> Result<Response, ApiError> {
+    let (_, view) = observer.cluster().await?;
     let findings = view.findings(true);
     let diagnosis = ClusterDiagnosis {
         verdict: view.verdict(&findings),

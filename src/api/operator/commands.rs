@@ -39,11 +39,6 @@ pub(crate) fn routes(api: &Api) -> Router {
 fn route<T: Serialize + Send + 'static>(api: &Api, path: &'static str, command: Command<T>) -> Router {
     let meter = Arc::new(Meter::new(path, &api.metrics));
     let respond = move |Extension(exchange): Extension<Exchange>, request: Request| async move {
-        // No client of etcd uses these paths, so the stricter default of `/kv` applies: no write of another origin.
-        if let Some(refusal) = exchange.connection.api().access.origins(true).refuse(true, &request) {
-            exchange.connection.api().access.log_refusal(&request);
-            return refusal;
-        }
         let call = Call::begin(FrontEnd::Json, &meter, exchange, &request);
         let fail = |call: &Call, error: &ApiError| call.own_error(error).clone().into_response();
         call::serve(call, request, |call, head, body| Box::pin(handle(call, command, head, body)), fail).await

@@ -27,13 +27,13 @@ const STREAMS_MAX: usize = 10_000;
 /// Responds to `GET /debug/watchers`.
 pub(super) async fn watchers(
     State(api): State<Arc<Api>>,
-    Observer(caller): Observer,
+    observer: Observer,
     RawQuery(query): RawQuery,
 ) -> Result<Response, ApiError> {
     let query = query.unwrap_or_default();
     let limit = values(&query, "limit").first().map_or(Ok(STREAMS_DEFAULT), |limit| limit.parse());
     let limit = limit.map_err(|_| ApiError::Malformed("limit is not a number".into()))?;
-    let report = api.services.watch.report(&caller, limit.min(STREAMS_MAX)).await?;
+    let report = api.services.watch.report(observer.caller()?, limit.min(STREAMS_MAX)).await?;
     if values(&query, "format").iter().any(|format| format == "json") {
         return Ok(Json(json(&report)).into_response());
     }

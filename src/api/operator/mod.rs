@@ -124,9 +124,9 @@ async fn health(State(api): State<Arc<Api>>, RawQuery(query): RawQuery) -> Respo
     reply::text(status, body)
 }
 
-async fn metrics(State(api): State<Arc<Api>>, Observer(caller): Observer) -> Response {
+async fn metrics(State(api): State<Arc<Api>>, observer: Observer) -> Response {
     api.services.core.update_memory();
-    match api.metrics.render().and_then(|text| Ok([text, api.services.features.usage.metrics(&caller)?].concat())) {
+    match api.metrics.render().and_then(|text| Ok([text, observer.usage_metrics()?].concat())) {
         Ok(text) => {
             let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
             reply::whole(StatusCode::OK, content_type, Bytes::from(text))
@@ -135,8 +135,8 @@ async fn metrics(State(api): State<Arc<Api>>, Observer(caller): Observer) -> Res
     }
 }
 
-async fn migration(State(api): State<Arc<Api>>, Observer(caller): Observer) -> Result<Json<MigrationStatus>, ApiError> {
-    api.services.features.migration.status(&caller).map(Json)
+async fn migration(State(api): State<Arc<Api>>, observer: Observer) -> Result<Json<MigrationStatus>, ApiError> {
+    api.services.features.migration.status(observer.caller()?).map(Json)
 }
 
 async fn live(State(api): State<Arc<Api>>, check: Option<Path<String>>, RawQuery(query): RawQuery) -> Response {

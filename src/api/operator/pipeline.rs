@@ -28,11 +28,11 @@ use crate::{
 /// Responds to `GET /debug/pipeline`.
 pub(super) async fn pipeline(
     State(api): State<Arc<Api>>,
-    Observer(caller): Observer,
+    observer: Observer,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let (report, view) = api.services.status.cluster(&caller).await?;
+    let (report, view) = observer.cluster().await?;
     let findings = view.findings(false);
     api.services.core.update_memory();
     let memory = MemoryJson::of(api.services.core.memory());

@@ -16,9 +16,12 @@ use crate::{
     usage::{WriteCounts, Writer},
 };
 
-pub(super) async fn usage(State(api): State<Arc<Api>>, Observer(caller): Observer) -> Result<Response, ApiError> {
+pub(super) async fn usage(State(api): State<Arc<Api>>, observer: Observer) -> Result<Response, ApiError> {
+    if observer.lacks_names() {
+        return Err(ApiError::Forbidden("this report names keys: request it at a URL for clients".into()));
+    }
     let UsageReport { window, activity, used_bytes, quota_bytes, sizes, .. } =
-        api.services.features.usage.report(&caller)?;
+        api.services.features.usage.report(observer.caller()?)?;
     let text = crate::usage::name_text;
     let row = |writer: Option<Writer<'_>>, WriteCounts { writes, bytes }| {
         object! {

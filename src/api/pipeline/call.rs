@@ -48,6 +48,9 @@ use crate::{
 /// Header with a text for the person who has made the call.
 pub(crate) const WARNING_HEADER: &str = "revgate-warning";
 
+/// Prefix of the routes of gRPC's health probes.
+const PROBE_ROUTES: &str = "/grpc.health.";
+
 /// Maximum number of headers of a call. Many small ones take much more memory than their size.
 const HEADERS_MAX: usize = 256;
 
@@ -66,6 +69,7 @@ pub(crate) struct Call {
     pub(crate) memory: Memory,
     /// True if a stream must end when this member has no leader.
     pub(super) requires_leader: bool,
+    is_probe: bool,
     pub(super) count: Count,
     pub(super) front_end: FrontEnd,
     pub(super) version: Version,
@@ -104,6 +108,13 @@ pub(crate) fn serve(
             Err(error) => Err(error),
         };
         let result = match result {
+            // Authentication may have been disabled while an anonymous read waited for the leader.
+            Ok(_)
+                if call.caller.token.is_none()
+                    && let Err(refusal) = call.check_served() =>
+            {
+                Err(refusal)
+            }
             Ok(response) => call.reserve_for(response).await,
             Err(error) => Err(error),
         };
@@ -165,6 +176,7 @@ impl Call {
             version: request.version(),
             caller: Caller::default(),
             requires_leader: false,
+            is_probe: front_end == FrontEnd::Grpc && meter.route().starts_with(PROBE_ROUTES),
             count: Count::Exact,
             deadline: None,
             guard: None,
@@ -177,6 +189,7 @@ impl Call {
 
     /// Reads the options and the credentials of the client.
     pub(crate) async fn admit(&mut self, headers: &HeaderMap) -> Result<(), ApiError> {
+        self.check_served()?;
         let api = self.connection.api();
         if headers.len() > HEADERS_MAX {
             return Err(ApiError::LimitExceeded(format!("it has more than {HEADERS_MAX} headers")));
@@ -200,6 +213,11 @@ impl Call {
         };
         self.caller = within(self.deadline, caller).await?;
         Ok(())
+    }
+
+    /// Applies the rule for who is served. Probes are exempt.
+    fn check_served(&self) -> Result<(), ApiError> {
+        if self.is_probe { Ok(()) } else { self.connection.check_served() }
     }
 
     pub(crate) fn api(&self) -> &Api {
@@ -241,6 +259,7 @@ impl Call {
         #[cfg(test)]
         assert_ne!(bytes, PANICKING_REQUEST_BYTES, "a test has asked for this panic");
         self.record.body_received(bytes);
+        self.check_served()?;
         self.accept()
     }
 

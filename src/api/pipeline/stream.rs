@@ -108,8 +108,10 @@ impl Call {
         first: Option<LeaseKeepAliveRequest>,
         later: impl Requests<LeaseKeepAliveRequest> + 'static,
     ) -> ResponseStream<LeaseKeepAliveResponse> {
-        let later = stream::try_unfold(later, |mut later| async move {
-            Ok(later.next().await?.transpose()?.map(|request| (request, later)))
+        let later = stream::try_unfold((later, Arc::clone(&self.connection)), |(mut later, connection)| async move {
+            let request = later.next().await?.transpose()?;
+            connection.check_served()?;
+            Ok(request.map(|request| (request, (later, connection))))
         });
         self.renewals().serve(stream::iter(first.map(Ok)).chain(later))
     }

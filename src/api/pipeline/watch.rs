@@ -130,7 +130,10 @@ impl<E: WatchEncoder> Watch<E> {
             });
             tokio::select! {
                 delivery = delivery => match delivery {
-                    Ok(delivery) => return delivery.ok_or_else(|| self.failure()),
+                    Ok(delivery) => {
+                        connection.check_served()?;
+                        return delivery.ok_or_else(|| self.failure());
+                    }
                     // Boxed, because every idle watch holds this future.
                     Err(bytes) => Box::pin(self.reserve(bytes)).await?,
                 },

@@ -5,12 +5,12 @@
 use hyper::{
     HeaderMap, Method, Request,
     header::{
-        ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN,
-        ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, HeaderValue, ORIGIN,
+        ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_EXPOSE_HEADERS,
+        ACCESS_CONTROL_REQUEST_METHOD, HeaderValue, ORIGIN,
     },
 };
 
-use super::access;
+use super::access::{self, Page};
 
 const REQUEST_HEADERS: HeaderValue = HeaderValue::from_static(
     "accept, content-type, authorization, if-match, if-none-match, prefer, last-event-id, cache-control, \
@@ -31,21 +31,20 @@ pub(crate) struct Permissions {
 }
 
 impl Permissions {
-    /// Returns the permissions for a request. `has_plain_origins` is true if the origins of the plain API apply.
-    pub(crate) fn of<B>(request: &Request<B>, is_plain: bool, has_plain_origins: bool) -> Permissions {
+    /// Returns the permissions for a request.
+    pub(crate) fn of<B>(request: &Request<B>, is_plain: bool, page: Page) -> Permissions {
         let (is_options, headers) = (request.method() == Method::OPTIONS, request.headers());
         Permissions {
             sends_headers: is_options && (is_plain || headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)),
             // A cache may give a response of the plain API to a page, even if another client has requested it.
             reads_headers: is_plain || headers.contains_key(ORIGIN),
-            sends_credentials: has_plain_origins && access::is_read(request),
+            sends_credentials: is_plain && page == Page::Listed && access::is_read(request),
         }
     }
 
-    /// Adds the permissions to a response, if it allows the origin.
+    /// Adds the permissions to a response that allows the origin.
     pub(crate) fn grant(self, headers: &mut HeaderMap) {
-        let Some(origin) = headers.get(ACCESS_CONTROL_ALLOW_ORIGIN) else { return };
-        if self.sends_credentials && origin != "*" {
+        if self.sends_credentials {
             headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         }
         if self.sends_headers {

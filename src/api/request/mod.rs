@@ -5,6 +5,7 @@ pub(crate) mod cors;
 pub(crate) mod credentials;
 pub(crate) mod digests;
 pub(crate) mod head;
+pub(crate) mod hosts;
 pub(crate) mod limits;
 pub(crate) mod login;
 pub(crate) mod options;

@@ -109,7 +109,8 @@ pub(crate) async fn accept(
         let (assignment, worker) = workers.assign();
         let routes = routes[worker.index].clone();
         let connections = Arc::clone(&connections.open);
-        let admission = Admission { connections, _permit: permit, assignment, peer, serves };
+        let is_unix = matches!(stream, Either::Right(_));
+        let admission = Admission { connections, _permit: permit, assignment, peer, is_unix, serves };
         let serving = handshake(stream, accepts.clone(), (Arc::clone(&api), routes), admission, memory);
         api.tasks.spawn_on(contain(&api.metrics.front_end_panics, serving), &worker.handle);
     }

@@ -37,12 +37,11 @@ use crate::{
         console, grpc, kv,
         net::listener::Serves,
         request::{
-            access::{Origins, refuse_host_headers},
+            access::{self, Page},
             cors, head,
             path::{self, Target},
         },
         telemetry::meter::{Arrival, Meter},
-        websocket,
     },
     error::ApiError,
     limits::{self, Client, LimitKind},
@@ -72,28 +71,25 @@ pub(crate) fn respond(
     let is_plain = kv::owns(path);
     let is_api = is_plain || API_PREFIXES.iter().any(|prefix| path.starts_with(prefix));
     let is_own = is_plain || (!is_api && OWN_PREFIXES.iter().any(|prefix| path.starts_with(prefix)));
-    // A browser can add its certificate to a request of any page.
-    let has_plain_origins = is_plain && (connection.has_certificate() || !api.access.reads_like_gateway(&request));
-    let permissions = cors::Permissions::of(&request, is_plain, has_plain_origins);
+    let page = api.access.page(&request, connection.has_certificate());
+    let reader = api.access.reader(page, &request);
+    let permissions = reader.is_some().then(|| cors::Permissions::of(&request, is_plain, page));
     let encoding = Encoding::accepted(request.headers());
-    let origins = api.access.origins(has_plain_origins);
-    let allowed_origin = origins.allowed(request.headers());
-    if allowed_origin.is_none() && !is_grpc && connection.serves() == Serves::Everything {
-        api.access.log_refusal(&request);
+    if page == Page::Guest {
+        access::remove_stored_password(&mut request);
     }
     let (mut has_cors, is_refused) = (connection.serves() == Serves::Everything, matches!(slot, RequestSlot::Refused));
     let refusal = match connection.serves() {
         _ if is_refused && !is_api && !is_grpc => Some(overloaded(&connection)),
         Serves::Everything if is_grpc => None,
-        Serves::Everything => refuse_page(&connection, origins, &request).inspect(|_| has_cors = false).or_else(|| {
+        Serves::Everything => refuse_page(&connection, page, &request).inspect(|_| has_cors = false).or_else(|| {
             if request.method() == Method::OPTIONS {
                 Some(Response::new(Body::empty()))
             } else {
                 canonical(&mut request)
             }
         }),
-        // Probes use the address of a pod, and no browser page uses a listener for metrics.
-        Serves::Metrics => refuse_host_headers(&request)
+        Serves::Metrics => refuse_page(&connection, page, &request)
             .or_else(|| canonical(&mut request).map(|_| ApiError::NoSuchPath(String::new()).into_response())),
     };
     if is_refused {
@@ -132,8 +128,8 @@ pub(crate) fn respond(
         memory.inspect(|memory| memory.set_has_call(false));
         if !is_grpc {
             if has_cors {
-                connection.api().access.origins(has_plain_origins).allow(allowed_origin, response.headers_mut());
-                permissions.grant(response.headers_mut());
+                connection.api().access.allow(reader, response.headers_mut());
+                permissions.inspect(|permissions| permissions.grant(response.headers_mut()));
             }
             if is_own && TEMPORARY.contains(&response.status()) {
                 response.headers_mut().insert(RETRY_AFTER, reply::RETRY_AFTER_SECS);
@@ -187,13 +183,11 @@ fn overloaded(connection: &Connection) -> Response {
 }
 
 /// Refuses a request for another host, or from a web page whose origin is not allowed.
-fn refuse_page(connection: &Connection, origins: &Origins, request: &Request) -> Option<Response> {
-    let access = &connection.api().access;
-    let can_write =
-        websocket::wants_upgrade(request) || !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-    refuse_host_headers(request)
-        .or_else(|| access.refuse_host(connection.is_tls(), request))
-        .or_else(|| origins.refuse(can_write, request))
+fn refuse_page(connection: &Connection, page: Page, request: &Request) -> Option<Response> {
+    let api = connection.api();
+    access::refuse_host_headers(request)
+        .or_else(|| api.access.refuse_host(request, connection.entrance()?, || api.services.core.has_authentication()))
+        .or_else(|| if page == Page::Foreign { api.access.refuse_foreign_page(request) } else { None })
 }
 
 /// Rewrites the path of a request to its canonical form. Returns a response if the path is malformed, or if the client
@@ -206,7 +200,7 @@ fn canonical(request: &mut Request) -> Option<Response> {
         Target::Route(None) => None,
         Target::Route(Some(path)) => {
             let Ok(uri) = Uri::try_from(path) else { return Some(bad_request()) };
-            // Refuse a rewritten path of the plain API: the origin rules were chosen for the original path.
+            // Refuse a rewritten path of the plain API: its headers for pages were chosen for the original path.
             if kv::owns(uri.path()) {
                 return Some(reply::not_found());
             }

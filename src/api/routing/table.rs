@@ -159,9 +159,6 @@ impl Table {
 }
 
 async fn gateway_request(rpc: Arc<TextRpc>, exchange: Exchange, mut request: Request) -> Response {
-    if rpc.can_write && (request.method() == Method::POST || websocket::wants_upgrade(&request)) {
-        exchange.connection.api().access.log_open_write(&request);
-    }
     options::adopt_parameters(&mut request);
     if websocket::wants_upgrade(&request) {
         // Boxed to keep the future of other requests small.

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::config::{Allowed, Transport};
 
-const OTHER_PAGE: (&str, &str) = ("origin", "http://page.example");
+const OTHER_PAGE: (&str, &str) = ("origin", "http://localhost:5173");
 
 async fn open(member: &Member, path: &str, first_message: &str) -> Socket {
     let mut socket = Socket::open(member, path).await;
@@ -259,8 +259,9 @@ async fn refuses_bad_requests_and_applies_the_limits_of_a_put() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_origins_that_may_put_may_hold() {
     let only = || Allowed::Only(vec![OTHER_PAGE.1.into()]);
-    let listed = Transport { cors: only(), plain_cors: only(), ..Default::default() };
-    for (transport, may_write) in [(Transport::default(), false), (listed, true)] {
+    let listed = Transport { cors: only(), ..Default::default() };
+    let others = Transport { cors: Allowed::Only(vec!["http://page.example".into()]), ..Default::default() };
+    for (transport, may_write) in [(Transport::default(), true), (listed, true), (others, false)] {
         let member = Member::with(MemberOptions { transport, ..Default::default() }).await;
         for path in ["/kv/a?hold", "/kv?key=a&ttl=9&hold=true", "/lock/a?hold"] {
             assert_eq!(Socket::with_headers(&member, path, &[OTHER_PAGE]).await.is_some(), may_write, "{path}");

@@ -86,8 +86,12 @@ async fn debug_endpoints_require_root_only_on_the_client_port() {
 async fn probes_can_use_any_host_name() {
     let transport = Transport { hosts: Allowed::Only(vec!["kv.example".into()]), ..Transport::default() };
     let member = Member::with(MemberOptions { transport, ..Default::default() }).await;
-    assert_eq!(member.get("/livez").await.status, 421);
-    assert_eq!(get(&member, "/livez").await.status, 200);
+    for (path, status) in [("/livez", 200), ("/version", 421)] {
+        for mut client in [member.connect().await, member.connect_metrics().await] {
+            client.send(format!("GET {path} HTTP/1.1\r\nHost: pod.example\r\n\r\n").as_bytes()).await;
+            assert_eq!(client.answer().await.status, status, "{path}");
+        }
+    }
     member.stop().await;
 }
 

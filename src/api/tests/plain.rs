@@ -197,25 +197,28 @@ async fn does_not_normalize_keys() {
     member.stop().await;
 }
 
-/// Without `--cors`, a web page may use `/v3`, but only read `/kv`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refuses_writes_of_foreign_pages() {
+async fn serves_pages_on_localhost_but_no_foreign_ones() {
     let member = Member::start().await;
     let client = &mut member.connect().await;
     let origin = "Origin: http://page.example\r\n";
     assert_eq!(client.request("PUT", "/kv/a", origin, "1").await.status, 403);
     for path in ["/%6Bv/a", "/kv%2Fa", "/v3beta/../kv/a", "/loc%6B/a", "/%6Bv?key=a"] {
-        let answer = client.request("PUT", path, origin, "1").await;
-        assert!([307, 404].contains(&answer.status), "{path}: {}", answer.status);
+        assert_eq!(client.request("PUT", path, origin, "1").await.status, 403, "{path}");
     }
     assert_eq!(client.request("PUT", "/kv/a", "Origin: http://x\r\n", "1").await.status, 201, "its own page");
-    let read = client.request("GET", "/kv/a", origin, "").await;
-    assert_eq!((read.status, header(&read.head, "access-control-allow-origin")), (200, Some("*")));
-    assert_eq!(header(&read.head, "access-control-allow-credentials"), None);
-    for (method, allowed) in [("GET", Some("*")), ("HEAD", Some("*")), ("PUT", None), ("DELETE", None)] {
-        let headers = format!("{origin}Access-Control-Request-Method: {method}\r\n");
-        let preflight = client.request("OPTIONS", "/kv/a", &headers, "").await;
-        assert_eq!(header(&preflight.head, "access-control-allow-origin"), allowed, "{method}");
+    for (page, allowed) in [("http://page.example", None), ("http://localhost:5173", Some("http://localhost:5173"))] {
+        let origin = format!("Origin: {page}\r\n");
+        for method in ["GET", "PUT"] {
+            let answer = client.request(method, "/kv/a", &origin, "").await;
+            let headers = format!("{origin}Access-Control-Request-Method: {method}\r\n");
+            let preflight = client.request("OPTIONS", "/kv/a", &headers, "").await;
+            assert_eq!(answer.status < 300, allowed.is_some(), "{page} {method}");
+            for head in [answer.head, preflight.head] {
+                assert_eq!(header(&head, "access-control-allow-origin"), allowed, "{page} {method}");
+                assert_eq!(header(&head, "access-control-allow-credentials"), None);
+            }
+        }
     }
     let disguised = format!("{origin}Upgrade: websocket\r\n");
     assert_eq!(client.request("DELETE", "/kv/a", &disguised, "").await.status, 403);

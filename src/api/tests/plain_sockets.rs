@@ -11,7 +11,7 @@ use super::{
 };
 use crate::config::{Allowed, Transport};
 
-const OTHER_PAGE: (&str, &str) = ("origin", "http://page.example");
+const OTHER_PAGE: (&str, &str) = ("origin", "http://localhost:5173");
 
 async fn put(member: &Member, path: &str, value: &str) {
     assert!(member.connect().await.request("PUT", path, "", value).await.status < 300);
@@ -139,7 +139,7 @@ async fn another_origin_needs_a_token_of_its_own() {
         let mut socket = Socket::with_headers(&member, "/kv/?watch&initial", headers).await.unwrap();
         assert_eq!(status(&mut socket).await, expected, "{headers:?}");
     }
-    let headers = format!("Origin: http://page.example\r\nCookie: {cookie}\r\n");
+    let headers = format!("Origin: http://localhost:5173\r\nCookie: {cookie}\r\n");
     assert_eq!(member.connect().await.request("GET", "/kv/", &headers, "").await.status, 401);
     member.stop().await;
 }
@@ -167,18 +167,15 @@ async fn tells_an_ended_login_from_a_revoked_permission() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_page_reads_keys_only_where_it_can_read_the_gateway() {
+async fn a_list_of_origins_replaces_the_pages_on_localhost() {
     let only = |origin: &str| Allowed::Only(vec![origin.into()]);
-    let cors = |origin| Transport { cors: only(origin), plain_cors: only(origin), ..Default::default() };
-    for (transport, may_read) in [
-        (Transport::default(), true),
-        (cors(OTHER_PAGE.1), true),
-        (cors("http://console.example"), false),
-        (Transport { gateway: false, ..Default::default() }, false),
-    ] {
+    let cors = |origin| Transport { cors: only(origin), ..Default::default() };
+    for (transport, may_read) in
+        [(Transport::default(), true), (cors(OTHER_PAGE.1), true), (cors("http://console.example"), false)]
+    {
         let member = Member::with(MemberOptions { transport, ..Default::default() }).await;
         assert_eq!(Socket::with_headers(&member, "/kv/?watch", &[OTHER_PAGE]).await.is_some(), may_read);
-        let read = member.connect().await.request("GET", "/kv/", "Origin: http://page.example\r\n", "").await;
+        let read = member.connect().await.request("GET", "/kv/", "Origin: http://localhost:5173\r\n", "").await;
         assert_eq!(header(&read.head, "access-control-allow-origin").is_some(), may_read);
         member.stop().await;
     }

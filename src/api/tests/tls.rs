@@ -294,7 +294,9 @@ async fn another_origin_reads_no_keys_with_the_certificate_of_the_browser() {
     let upgrade =
         "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAA\r\n";
     for name in ["alice", ""] {
-        for (page, headers, status) in [("other", "", 200), ("other", upgrade, 403), ("own", upgrade, 101)] {
+        for (page, headers, status) in
+            [("other", "", 403), ("localhost", "", 403), ("localhost", upgrade, 403), ("own", upgrade, 101)]
+        {
             let stream = tokio::net::TcpStream::connect(member.address).await.unwrap();
             let connector = connector(&authority, Some(&authority.sign(name)), "http/1.1");
             let mut stream = connector.connect("localhost".try_into().unwrap(), stream).await.unwrap();

@@ -37,10 +37,10 @@ async fn checks_origins_and_host_names() {
         request("OPTIONS", "/v3/kv/range", "good.example", "http://b.example").await,
         (200, None, String::new())
     );
-    for (method, path) in [("POST", "/v3/kv/range"), ("OPTIONS", "/v3/kv/range"), ("GET", "/health"), ("GET", "/x")] {
+    for (method, path) in [("POST", "/v3/kv/range"), ("OPTIONS", "/v3/kv/range"), ("GET", "/metrics"), ("GET", "/x")] {
         let (status, allowed, text) = request(method, path, "evil.example", "http://a.example").await;
         assert_eq!((status, allowed), (421, None), "{method} {path}");
-        assert!(text.contains("DNS rebinding") && text.contains("--host-whitelist \"evil.example\""), "{text}");
+        assert!(text.contains("DNS rebinding") && text.contains("--host-whitelist evil.example"), "{text}");
     }
     member.stop().await;
 }

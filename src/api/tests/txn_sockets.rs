@@ -66,7 +66,7 @@ async fn a_stop_refuses_a_socket_that_has_sent_nothing() {
 async fn only_the_origins_that_may_post_may_open_it() {
     let page = ("origin", "http://page.example");
     let only = || Allowed::Only(vec![page.1.into()]);
-    let listed = Transport { cors: only(), plain_cors: only(), ..Default::default() };
+    let listed = Transport { cors: only(), ..Default::default() };
     for (transport, may_write) in [(Transport::default(), false), (listed, true)] {
         let member = Member::with(MemberOptions { transport, ..Default::default() }).await;
         for path in [PATH, "/kv?ID=1&transaction=true"] {

@@ -123,6 +123,7 @@ impl MergedFlags {
         if self.is_named_etcd {
             settings.compacts_before_full.get_or_insert(false);
         }
+        settings::check_access(flags, &settings).map_err(|error| self.error_text(&error))?;
         settings.is_connections_max_given =
             self.settings.iter().any(|setting| setting.name == "max-connections" && setting.origin != Origin::Default);
         settings.trace_options = self.trace_options.clone();

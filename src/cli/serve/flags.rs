@@ -169,14 +169,22 @@ pub(in crate::cli) struct ServeFlags<const LAZY: bool = true> {
     #[arg(long, value_name = "URLS")]
     pub(super) advertise_client_urls: Option<String>,
 
-    /// Origins whose web pages may use the API, such as https://console.example, separated by commas; * allows all.
-    /// Default: all may use /v3 and read /kv.
+    /// Serve other machines without a login or a client certificate. They can then read and change all keys.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
+    )]
+    pub(super) allow_anonymous: bool,
+
+    /// Origins whose web pages may use the API, such as https://app.example, separated by commas; * allows all.
+    /// Default: pages on localhost.
     #[arg(long, value_name = "ORIGINS")]
     pub(super) cors: Option<String>,
 
-    /// Host names and addresses that requests without TLS may use for this member, separated by commas; * allows all.
-    #[arg(long, value_name = "HOSTS", default_value = "*")]
-    pub(super) host_whitelist: String,
+    /// Host names that requests without TLS may use, separated by commas; * allows all. Default: without
+    /// authentication, local clients must use an address or a name of this machine.
+    #[arg(long, value_name = "HOSTS")]
+    pub(super) host_whitelist: Option<String>,
 
     /// Serve the JSON API. Health probes and metrics are always served.
     #[arg(
@@ -367,6 +375,11 @@ pub(in crate::cli) struct ServeFlags<const LAZY: bool = true> {
     #[arg(long, value_name = "FILE")]
     pub(super) root_password_file: Option<PathBuf>,
 
+    /// Like --root-password-file, with the password itself. Prefer REVGATE_ROOT_PASSWORD: other users of the machine
+    /// can read a command line.
+    #[arg(long, value_name = "PASSWORD")]
+    pub(super) root_password: Option<String>,
+
     #[command(flatten)]
     pub(super) oidc: OidcFlags,
 
@@ -415,6 +428,13 @@ pub(in crate::cli) struct ServeFlags<const LAZY: bool = true> {
     /// Peer URLs that this member advertises. Its id depends on them.
     #[arg(long, value_name = "URLS", default_value = PEER_URL_DEFAULT)]
     pub(in crate::cli) initial_advertise_peer_urls: String,
+
+    /// Accept peers on other machines without a certificate. They can then read and change all data.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
+    )]
+    pub(super) allow_anonymous_peers: bool,
 
     #[command(flatten)]
     pub(super) peer_tls: PeerTlsFlags,
@@ -469,7 +489,7 @@ pub(in crate::cli) struct ServeFlags<const LAZY: bool = true> {
     )]
     pub(super) warning_unary_request_duration: Duration,
 
-    /// Name prefixes in the metrics of --listen-metrics-urls even while authentication is enabled.
+    /// Name prefixes in the metrics of --listen-metrics-urls even for clients that may not read keys.
     #[arg(
         long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
         default_value_t = false, default_missing_value = "true", value_parser = parse_bool

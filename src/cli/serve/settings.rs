@@ -16,7 +16,7 @@ use thiserror::Error;
 
 use crate::config::{
     AUTH_TOKEN_TTL_DEFAULT, AutoCompaction, Config, IntegrityConfig, ListenAddress, ListenUrl, QUOTA_DEFAULT_BYTES,
-    Settings, SlowRequestLog, TraceOptions,
+    RootPassword, Settings, SlowRequestLog, TraceOptions,
 };
 
 use super::{
@@ -25,9 +25,14 @@ use super::{
         BCRYPT_COST_DEFAULT, ClusterState, CompactionMode, LogLevel, MetricsDetail, NospaceDisarm,
         REQUEST_BYTES_DEFAULT, SNAPSHOT_COUNT_DEFAULT, ServeFlags,
     },
+    follow_flags::HIDDEN_PASSWORD,
     urls,
 };
-use crate::{input::parse_duration_in, server::has_data};
+use crate::{
+    auth::PASSWORD_BYTES_MAX,
+    input::{parse_duration_in, text::without_line_break},
+    server::has_data,
+};
 
 const ELECTION_HEARTBEATS_MIN: u64 = 5;
 
@@ -132,7 +137,7 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         trace_options: TraceOptions::default(),
         repairing_from: None,
         upgrade_hold: flags.upgrade_hold,
-        root_password_file: flags.root_password_file.clone(),
+        root_password_file: root_password(flags)?,
         quorum_wait: flags.quorum_wait,
         serves_hooks: flags.peer_hooks,
         publishes_prefixes: flags.metrics_prefix_names,
@@ -142,16 +147,39 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
 }
 
 fn with_safe_access(settings: Settings) -> Result<Settings, FlagError> {
-    let peers = &settings.peers;
-    let has_mutual_tls = peers.tls.as_ref().is_some_and(|tls| tls.trusted_ca.is_some())
-        && peers.listen_urls.iter().all(|url| url.is_tls());
-    if settings.serves_hooks && !has_mutual_tls {
+    if settings.serves_hooks && !settings.verifies_peers() {
         return invalid("peer-hooks", "needs --peer-trusted-ca-file, and https in all --listen-peer-urls");
     }
-    if settings.root_password_file.is_some() && settings.follow.is_some() {
-        return invalid("root-password-file", "has no effect with --follow, because the users come from etcd");
-    }
     Ok(settings)
+}
+
+/// Checks the rules for access that depend on the name of the program.
+pub(super) fn check_access(flags: &ServeFlags, settings: &Settings) -> Result<(), FlagError> {
+    if !settings.is_named_etcd {
+        tls::check_restrictions_apply(flags, settings)?;
+    }
+    settings.check_peer_port().or_else(|problem| invalid("listen-peer-urls", problem))
+}
+
+/// Returns the first password of root. No error contains it.
+fn root_password(flags: &ServeFlags) -> Result<Option<RootPassword>, FlagError> {
+    const FLAG: &str = "root-password";
+    let (flag, password) = match (&flags.root_password_file, flags.root_password.as_deref().map(without_line_break)) {
+        (None, None) => return Ok(None),
+        (Some(path), None) => ("root-password-file", RootPassword::File(path.clone())),
+        (Some(_), Some(_)) => return invalid(FLAG, "--root-password-file is also set: remove one of them"),
+        (None, Some(HIDDEN_PASSWORD)) => {
+            return invalid(FLAG, "`config print` has hidden the password: set the real one");
+        }
+        (None, Some(text)) if text.trim().is_empty() || text.lines().count() > 1 || text.len() > PASSWORD_BYTES_MAX => {
+            return invalid(FLAG, format!("expected a password of one line, with 1 to {PASSWORD_BYTES_MAX} bytes"));
+        }
+        (None, Some(text)) => (FLAG, RootPassword::Text(text.to_owned())),
+    };
+    if flags.follow.follow.is_some() {
+        return invalid(flag, "has no effect with --follow, because the users come from etcd");
+    }
+    Ok(Some(password))
 }
 
 fn integrity(flags: &ServeFlags) -> Result<IntegrityConfig, FlagError> {

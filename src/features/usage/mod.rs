@@ -165,12 +165,12 @@ impl UsageService {
     }
 
     /// Returns the metrics of prefixes in Prometheus' text format. Only `root` gets their names, and
-    /// other clients get an empty text.
-    pub(crate) fn metrics(&self, caller: &Caller) -> Result<Vec<u8>, prometheus::Error> {
+    /// other clients get an empty text. `lacks_names` hides the names even while authentication is disabled.
+    pub(crate) fn metrics(&self, caller: &Caller, lacks_names: bool) -> Result<Vec<u8>, prometheus::Error> {
         if self.core.require_observer(caller).is_err() {
             return Ok(Vec::new());
         }
-        let has_names = self.core.settings.publishes_prefixes || !self.core.hides_names_from(caller);
+        let has_names = self.core.settings.publishes_prefixes || !(lacks_names || self.core.hides_names_from(caller));
         metrics::render(&self.monitor.report(&self.core), has_names)
     }
 }

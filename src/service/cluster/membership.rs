@@ -22,6 +22,7 @@ use crate::{
         peerpb as pb,
         peerpb::{control_request::Request, control_response::Response, membership_request::Change},
     },
+    shell,
 };
 
 /// Part of the leader's log that a learner needs for a requested promotion, in percent. Same as in etcd.
@@ -200,12 +201,9 @@ impl Membership {
                 "the leader has a different --initial-cluster-token: use the same token, or add the member with `revgate member add`",
             ));
         }
+        self.check_listed(&request)?;
         let Some(former) = known else {
-            // A process without data names no cluster. It can be a removed member only if there is one.
-            let may_be_removed = |cluster_id| cluster_id != 0 || self.core.members.has_removed();
-            if request.repair.is_some_and(|repair| !repair.may_rejoin && may_be_removed(repair.cluster_id)) {
-                return Err(refused(Reason::MemberRemoved.text()));
-            }
+            self.check_not_removed(&request)?;
             check_unknown_member(&request, &members).and(claim)?;
             return self.add(NewMember { peer_urls, is_auto_promoted: true }, None).await;
         };
@@ -231,6 +229,36 @@ impl Membership {
             *self.repaired_at.lock() = Some(Instant::now());
         }
         Ok(id)
+    }
+
+    /// Refuses a peer URL that no member has, if the store is closed and the peer port does not prove who is asking.
+    pub(super) fn check_listed(&self, request: &pb::JoinRequest) -> Result<(), ApiError> {
+        if self.core.settings.admits_unlisted_peers(self.core.has_authentication()) {
+            return Ok(());
+        }
+        let (urls, members) = (checked_peer_urls(&request.peer_urls)?, self.core.members.list());
+        let is_listed = |url: &String| members.iter().any(|member| member.peer_urls.contains(url));
+        if urls.iter().all(is_listed) {
+            return Ok(());
+        }
+        if !urls.iter().any(is_listed) {
+            self.check_not_removed(request)?;
+        }
+        Err(refused(format!(
+            "clients need credentials, and no certificate proves that this server belongs to the cluster: run `revgate \
+             member add {}` as an administrator, or give all members --peer-trusted-ca-file",
+            Vec::from_iter(urls.iter().map(shell::quote)).join(" ")
+        )))
+    }
+
+    /// Refuses a process whose peer URLs no member has, if it may have been removed and must then stay out.
+    fn check_not_removed(&self, request: &pb::JoinRequest) -> Result<(), ApiError> {
+        // A process without data names no cluster. It can be a removed member only if there is one.
+        let may_be_removed = |cluster_id| cluster_id != 0 || self.core.members.has_removed();
+        if request.repair.is_some_and(|repair| !repair.may_rejoin && may_be_removed(repair.cluster_id)) {
+            return Err(refused(Reason::MemberRemoved.text()));
+        }
+        Ok(())
     }
 
     /// Returns true if the sender has the token or the id of this cluster.

@@ -8,7 +8,7 @@ use crate::{
     consensus::{HintedResponse, refusal},
     error::ApiError,
     features::{repair::describe_past, usage::UsageService},
-    member::{Caller, Core},
+    member::{Caller, Core, WorkKind},
     proto::{
         peerpb as pb,
         peerpb::{control_request::Request, control_response::Response, membership_request::Change},
@@ -87,7 +87,15 @@ impl PeerService {
 
     /// Assigns a member id to a process with an empty data dir.
     pub async fn join(&self, request: pb::JoinRequest) -> pb::ControlResponse {
-        let result = self.membership.change(Change::Join(request)).await;
+        let join = async {
+            // The leader knows only if its own port verifies peers. This member may lack a recent `member add`.
+            if self.membership.check_listed(&request).is_err() {
+                self.core.confirm(WorkKind::Membership).await?;
+                self.membership.check_listed(&request)?;
+            }
+            self.membership.change(Change::Join(request)).await
+        };
+        let result = join.await;
         pb::ControlResponse { response: Some(result.map_or_else(refusal, |id| self.changed(id))) }
     }
 

@@ -1,6 +1,8 @@
 // The client in Chromium, or in the Firefox that FIREFOX names, where it uses other transports than in Node.js.
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 import { Client } from "../../../clients/javascript/revgate.mjs";
@@ -214,8 +216,41 @@ test("in a browser", async (suite) => {
     await until(async () => (await direct.list("app/")).entries.length === 0);
   });
 
+  await suite.test("a page of a development server reads, writes and watches without a setting", async (context) => {
+    const [member] = await startMembers(context);
+    const run = await open(context, url.replace("127.0.0.1", "localhost"), member.url);
+    assert.equal(await run(`typeof (await import("${member.url}/revgate.mjs")).Client`), "function");
+    await run(`Promise.all([client.put("put", "1"), client.add("sum", 2)])`);
+    assert.equal(await run(`(await client.get("put")).value`), "1");
+    assert.equal(await run(`(await client.mirror("").next()).done`), false);
+    assert.equal(await run(`client.delete("put")`), true);
+  });
+
+  await suite.test("a foreign page gets only the module", async (context) => {
+    // Only 127.0.0.1 is an allowed origin, although this address is on loopback too.
+    const site = createServer((_, response) => response.end("<title>site</title>")).listen(0, "127.0.0.2");
+    context.after(() => site.close().closeAllConnections());
+    await once(site, "listening");
+    const [member] = await startMembers(context);
+    const own = new Client(member.url, PATIENT);
+    const revision = await own.put("key", "secret");
+    const run = await open(context, `http://127.0.0.2:${site.address().port}`, member.url);
+    assert.equal(await run(`typeof (await import("${member.url}/revgate.mjs")).Client`), "function");
+    const post = (mode) => `{ method: "POST", mode: "${mode}", body: '{"key":"a2V5"}' }`;
+    for (const [path, options] of [["kv/key", "{}"], ["v3/kv/range", post("cors")], ["v3/maintenance/snapshot", post("cors")]]) {
+      assert.equal(await run(`fetch("${member.url}/${path}", ${options}).then(() => "read", () => "refused")`), "refused");
+    }
+    await run(`void (await fetch("${member.url}/v3/kv/put", ${post("no-cors")}))`);
+    for (const path of ["kv/?watch&initial", "v3/kv/put"]) {
+      const socket = `new WebSocket("${member.url.replace("http", "ws")}/${path}")`;
+      const first = `new Promise((end) => Object.assign(${socket}, { onopen: () => end("open"), onerror: () => end("refused") }))`;
+      assert.equal(await run(first), "refused");
+    }
+    assert.equal((await own.get("key")).revision, revision);
+  });
+
   await suite.test("a page of another origin writes right after the kill of its member", async (context) => {
-    const members = await startMembers(context, 3, `--cors=${url}`);
+    const members = await startMembers(context, 3);
     const run = await open(context, url, members.map((member) => member.url));
     await run(`void (held = await client.hold("held", "one"), lock = await client.lock("lock", { ttl: 30 }))`);
     await members[0].kill();

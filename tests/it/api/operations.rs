@@ -143,7 +143,7 @@ fn unknown_paths_and_wrong_methods_get_different_errors() {
     let elsewhere = member.client.get("/nothing").unwrap();
     assert_eq!((elsewhere.status, elsewhere.text().trim_end()), (404, "404 page not found"));
     let options = member.client.request("OPTIONS", "/v3/kv/range", b"").unwrap();
-    assert_eq!((options.status, options.header("access-control-allow-origin")), (200, Some("*")));
+    assert_eq!(options.status, 200);
 }
 
 #[test]

@@ -19,7 +19,7 @@ pub(super) const ETCD_PREFIX: &str = "ETCD_";
 const FOREIGN_VARIABLES: [(&str, &str); 4] = [
     ("ETCD_CA_FILE", "use ETCD_TRUSTED_CA_FILE"),
     ("ETCD_PEER_CA_FILE", "use ETCD_PEER_TRUSTED_CA_FILE"),
-    ("ETCD_ROOT_PASSWORD", "it creates no user, and does not turn authentication on: see `revgate auth --help`"),
+    ("ETCD_ROOT_PASSWORD", "it does not turn authentication on: use REVGATE_ROOT_PASSWORD"),
     ("ETCD_VERSION", "it belongs to an image or an installer"),
 ];
 
@@ -41,10 +41,12 @@ pub(super) fn read<'a>(
             continue;
         }
         let name = suffix.to_lowercase().replace('_', "-");
-        if let Some(target) = find_target(command, &name).filter(|_| variable_name(prefix, &name) == *variable) {
+        let foreign = FOREIGN_VARIABLES.iter().find(|(own, _)| own == variable);
+        let is_setting = foreign.is_none() && variable_name(prefix, &name) == *variable;
+        if let Some(target) = find_target(command, &name).filter(|_| is_setting) {
             assignments.push(Assignment::new(&name, target, value.clone(), Origin::Environment(variable.clone())));
         } else if !is_of_a_tool(root, variable) {
-            let advice = match FOREIGN_VARIABLES.iter().find(|(own, _)| own == variable) {
+            let advice = match foreign {
                 Some((_, advice)) => Some(format!("; {advice}")),
                 None => {
                     most_similar(command, &name).map(|name| format!("; did you mean {}?", variable_name(prefix, &name)))

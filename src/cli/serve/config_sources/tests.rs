@@ -458,3 +458,60 @@ fn the_name_of_a_member_is_not_a_boolean_for_force_new_cluster() {
     assert!(!forces("name: 2\nforce-new-cluster: 1") && !forces("force-new-cluster: other"));
     assert!(!forces("initial-cluster: default=http://localhost:2380,on=http://h:1\nforce-new-cluster: on"));
 }
+
+#[test]
+fn reads_the_password_of_root_and_never_shows_it() {
+    let merged = read_with("", &[], &["REVGATE_ROOT_PASSWORD=-open, sesame\n"]).expect("settings");
+    let settings = config_of(&merged).expect("a password");
+    assert_eq!(settings.root_password_file, Some(crate::config::RootPassword::Text("-open, sesame".into())));
+    assert_eq!(setting(&merged, "root-password"), (Some("(hidden)"), "REVGATE_ROOT_PASSWORD".to_owned()));
+    assert!(!format!("{settings:?} {:?}", merged.warnings).contains("sesame"));
+    for (flags, password, expected) in [
+        (&[][..], "", "expected a password"),
+        (&[], " ", "expected a password"),
+        (&[], "open\nsesame", "expected a password"),
+        (&[], &"sesame".repeat(13), "expected a password"),
+        (&[], "(hidden)", "`config print` has hidden"),
+        (&["--root-password-file=f"], "sesame", "--root-password-file is also set"),
+        (&["--follow=http://a:1"], "sesame", "has no effect with --follow"),
+    ] {
+        let merged = read_with("", flags, &[&format!("REVGATE_ROOT_PASSWORD={password}")]).expect("settings");
+        let error = config_of(&merged).expect_err(expected);
+        assert!(
+            error.starts_with(&format!("REVGATE_ROOT_PASSWORD: {expected}")) && !error.contains("sesame"),
+            "{error}"
+        );
+    }
+    // An upgrade must not turn authentication on in a deployment that was written for another image.
+    let merged = read_with("", &[], &["ETCD_ROOT_PASSWORD=sesame"]).expect("settings");
+    assert_eq!(config_of(&merged).expect("settings").root_password_file, None);
+}
+
+#[test]
+fn refuses_a_restriction_that_no_listener_applies_except_under_the_name_etcd() {
+    let files = "--cert-file=c --key-file=k --peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=a";
+    let (ca, metrics) = ("--trusted-ca-file=a", "--listen-metrics-urls=https://127.0.0.1:2");
+    for (flags, refused) in [
+        (format!("{ca} --client-cert-auth"), Some("client-cert-auth")),
+        (format!("{ca} --client-cert-auth --allow-anonymous {metrics}"), Some("client-cert-auth")),
+        (format!("{ca} --client-cert-allowed-cn=a"), Some("client-cert-allowed-cn")),
+        (format!("{ca} --client-cert-allowed-hostname=a"), Some("client-cert-allowed-hostname")),
+        (format!("{ca} --client-crl-file=r"), Some("client-crl-file")),
+        (ca.to_owned(), Some("trusted-ca-file")),
+        (format!("{ca} {metrics}"), None),
+        (format!("{ca} --client-cert-auth --listen-client-urls=http://127.0.0.1:1,https://127.0.0.1:2"), None),
+        ("--peer-client-cert-auth".to_owned(), Some("peer-client-cert-auth")),
+        ("--peer-cert-allowed-cn=a".to_owned(), Some("peer-cert-allowed-cn")),
+        ("--peer-client-cert-auth --allow-anonymous-peers".to_owned(), None),
+        ("--peer-client-cert-auth --listen-peer-urls=https://127.0.0.1:1".to_owned(), None),
+        // The first step of a move to https.
+        (String::new(), None),
+    ] {
+        let words = Vec::from_iter(files.split(' ').chain(flags.split_whitespace()));
+        let merged = read_with("", &words, &[]).expect("settings");
+        let error = config_of(&merged).err();
+        let flag = error.as_ref().and_then(|error| Some(error.strip_prefix("--")?.split_once(':')?.0));
+        assert_eq!(flag, refused, "{flags}: {error:?}");
+        assert!(config_of(&MergedFlags { is_named_etcd: true, ..merged }).is_ok(), "{flags}");
+    }
+}

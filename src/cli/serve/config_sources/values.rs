@@ -8,7 +8,7 @@ use super::names::long_name;
 use crate::cli::serve::{flag_values::is_plain_number, follow_flags::HIDDEN_PASSWORD};
 
 /// Flags for which an empty value is a value, which overrides other sources.
-const MAY_BE_EMPTY: [&str; 9] = [
+const MAY_BE_EMPTY: [&str; 10] = [
     "console-title",
     "cors",
     "distributed-tracing-address",
@@ -18,6 +18,8 @@ const MAY_BE_EMPTY: [&str; 9] = [
     "listen-metrics-urls",
     "peer-cert-allowed-cn",
     "peer-cert-allowed-hostname",
+    // Its parser refuses it: a template that lacks the password must not start an open store.
+    "root-password",
 ];
 
 /// Returns true if a value stands for "not set": a template had nothing to insert, or only the commas of a list.
@@ -63,7 +65,7 @@ pub(super) fn shown(flag: &Arg, value: &str) -> String {
     let hidden = match long_name(flag) {
         "follow" => value.rsplit_once('@').map(|(_, rest)| format!("…@{rest}")),
         "follow-user" => value.split_once(':').map(|(name, _)| format!("{name}:{HIDDEN_PASSWORD}")),
-        "follow-password" => Some(HIDDEN_PASSWORD.to_owned()),
+        "follow-password" | "root-password" => Some(HIDDEN_PASSWORD.to_owned()),
         _ => None,
     };
     hidden.unwrap_or_else(|| without_password(value))
@@ -103,13 +105,14 @@ mod tests {
     }
 
     #[test]
-    fn hides_the_password_for_etcd() {
+    fn hides_the_passwords_of_flags() {
         for (name, value, expected) in [
             ("follow", "http://a:1,http://b:2", "http://a:1,http://b:2"),
             ("follow", "http://root:a,/b@c:1", "…@c:1"),
             ("follow-user", "root", "root"),
             ("follow-user", "root:a:b", "root:(hidden)"),
             ("follow-password", "a", "(hidden)"),
+            ("root-password", "a", "(hidden)"),
         ] {
             assert_eq!(shown(&Arg::new(name).long(name), value), expected);
         }

@@ -179,7 +179,7 @@ fn reads_the_settings_of_client_connections() {
             min_version: TlsVersion::Tls13,
         }),
         cors: only(["http://a", "https://b:8"]),
-        plain_cors: only(["http://a", "https://b:8"]),
+        allows_anonymous: false,
         hosts: only(["c", "::1"]),
         gateway: false,
         plain_http: false,
@@ -190,7 +190,7 @@ fn reads_the_settings_of_client_connections() {
     };
     assert_eq!(config.expect("it fits together").transport, expected);
     let any = config_of(&["--cors=http://a,*"]).expect("all origins").config.transport;
-    assert_eq!((any.cors, any.plain_cors), (Allowed::Any, Allowed::Any));
+    assert_eq!(any.cors, Allowed::Any);
     for flag in ["--cors=", "--host-whitelist=", "--client-cert-auth=false"] {
         assert_eq!(config_of(&[flag]).expect(flag).transport, Transport::default());
     }

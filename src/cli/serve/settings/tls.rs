@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use super::{FlagError, invalid, within};
 use crate::{
     cli::serve::{flag_values, flags::ServeFlags, tls_flags::TlsVersionName},
-    config::{ListenUrl, PeerConfig, TlsFiles, TlsPolicies, TlsPolicy, TlsVersion},
+    config::{ListenUrl, PeerConfig, Settings, TlsFiles, TlsPolicies, TlsPolicy, TlsVersion},
 };
 
 /// Longest validity of a self-signed certificate, in years. Dates in certificates end with the year 9999.
@@ -94,15 +94,54 @@ pub(super) fn client_files(
     Ok(tls)
 }
 
-fn tls_files(flags: &ServeFlags) -> Result<Option<TlsFiles>, FlagError> {
+/// Fails if a flag restricts clients or peers, although no listener asks them for a certificate.
+pub(super) fn check_restrictions_apply(flags: &ServeFlags, settings: &Settings) -> Result<(), FlagError> {
+    let (clients, has_tls) = (&flags.tls, |listeners: &[ListenUrl]| listeners.iter().any(ListenUrl::is_tls));
+    // The CA may be meant for the listeners for metrics.
+    let is_for_metrics = has_tls(&settings.listen_metrics_urls) && clients.client_cert_auth != Some(true);
+    if clients.trusted_ca_file.is_some() && !settings.requires_client_certificates() && !is_for_metrics {
+        let flag = first_set(client_restrictions(flags)).unwrap_or("trusted-ca-file");
+        return invalid(flag, "has no effect, because --listen-client-urls has no https URL: correct the URL");
+    }
+    match first_set(peer_restrictions(flags)) {
+        Some(flag) if !has_tls(&settings.peers.listen_urls) && !settings.peers.allows_anonymous => invalid(
+            flag,
+            "keeps no peer out, because --listen-peer-urls has no https URL: correct the URL; during a move to https, \
+             set REVGATE_ALLOW_ANONYMOUS_PEERS=true or --allow-anonymous-peers",
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the flags that restrict the certificates of clients, each with true if it is set.
+fn client_restrictions(flags: &ServeFlags) -> [(&'static str, bool); 4] {
     let tls = &flags.tls;
-    let need_authority = [
+    [
         ("client-cert-auth", tls.client_cert_auth == Some(true)),
         ("client-crl-file", tls.client_crl_file.is_some()),
         ("client-cert-allowed-cn", !items(&tls.client_cert_allowed_cn).is_empty()),
         ("client-cert-allowed-hostname", !items(&tls.client_cert_allowed_hostname).is_empty()),
-    ];
-    check_authority(need_authority, ("trusted-ca-file", &tls.trusted_ca_file), "clients")?;
+    ]
+}
+
+/// Like [`client_restrictions`], for peers.
+fn peer_restrictions(flags: &ServeFlags) -> [(&'static str, bool); 4] {
+    let peers = &flags.peer_tls;
+    [
+        ("peer-client-cert-auth", peers.peer_client_cert_auth),
+        ("peer-crl-file", peers.peer_crl_file.is_some()),
+        ("peer-cert-allowed-cn", !items(&peers.peer_cert_allowed_cn).is_empty()),
+        ("peer-cert-allowed-hostname", !items(&peers.peer_cert_allowed_hostname).is_empty()),
+    ]
+}
+
+fn first_set(flags: [(&'static str, bool); 4]) -> Option<&'static str> {
+    flags.into_iter().find_map(|(flag, is_set)| is_set.then_some(flag))
+}
+
+fn tls_files(flags: &ServeFlags) -> Result<Option<TlsFiles>, FlagError> {
+    let tls = &flags.tls;
+    check_authority(client_restrictions(flags), ("trusted-ca-file", &tls.trusted_ca_file), "clients")?;
     let given = pair(("cert-file", &tls.cert_file), ("key-file", &tls.key_file))?;
     let identity = given.or_else(|| tls.auto_tls.then(|| self_signed(flags, "client")));
     if identity.is_none() && tls.trusted_ca_file.is_some() {
@@ -118,7 +157,7 @@ fn check_authority(
     (ca_flag, ca_file): (&str, &Option<PathBuf>),
     owners: &str,
 ) -> Result<(), FlagError> {
-    let Some((flag, _)) = flags.into_iter().find(|(_, is_set)| *is_set && ca_file.is_none()) else { return Ok(()) };
+    let Some(flag) = first_set(flags).filter(|_| ca_file.is_none()) else { return Ok(()) };
     invalid(flag, format!("needs --{ca_flag} with the CAs of the {owners}: add that flag, or remove this one"))
 }
 
@@ -135,13 +174,7 @@ pub(super) fn peer_config(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
     let allowed_names = list("peer-cert-allowed-cn", &peers.peer_cert_allowed_cn)?;
     let allowed_hosts = list("peer-cert-allowed-hostname", &peers.peer_cert_allowed_hostname)?;
     let trusted_ca = peers.peer_trusted_ca_file.clone();
-    let need_authority = [
-        ("peer-client-cert-auth", peers.peer_client_cert_auth),
-        ("peer-crl-file", peers.peer_crl_file.is_some()),
-        ("peer-cert-allowed-cn", !allowed_names.is_empty()),
-        ("peer-cert-allowed-hostname", !allowed_hosts.is_empty()),
-    ];
-    check_authority(need_authority, ("peer-trusted-ca-file", &trusted_ca), "members")?;
+    check_authority(peer_restrictions(flags), ("peer-trusted-ca-file", &trusted_ca), "members")?;
     let given = pair(("peer-cert-file", &peers.peer_cert_file), ("peer-key-file", &peers.peer_key_file))?;
     // --peer-auto-tls does not suffice: no CA signs its certificate, and it verifies no peer.
     for (flag, file) in [("peer-trusted-ca-file", &trusted_ca), ("peer-client-cert-file", &peers.peer_client_cert_file)]

@@ -30,12 +30,12 @@ pub(super) fn transport(
     // As in etcd, an empty list stands for the default.
     let cors = flags.cors.as_deref().filter(|origins| !origins.trim_matches([' ', ',']).is_empty());
     // Browsers send the scheme and the host of an origin in lower case.
-    let cors = cors.map(|origins| allowed("cors", &origins.to_ascii_lowercase(), check_origin)).transpose()?;
+    let cors = allowed("cors", &cors.unwrap_or_default().to_ascii_lowercase(), check_origin)?;
     Ok(Transport {
         tls,
-        cors: cors.clone().unwrap_or(Allowed::Any),
-        plain_cors: cors.unwrap_or_else(|| Allowed::Only(Vec::new())),
-        hosts: allowed("host-whitelist", &flags.host_whitelist, check_host)?,
+        allows_anonymous: flags.allow_anonymous,
+        cors,
+        hosts: allowed("host-whitelist", flags.host_whitelist.as_deref().unwrap_or_default(), check_host)?,
         gateway: flags.enable_grpc_gateway,
         plain_http: flags.plain_http,
         console: (flags.console != ConsoleMode::Off).then(|| ConsoleConfig {
@@ -71,6 +71,7 @@ pub(super) fn peers(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
         },
         has_advertised_urls: urls::url_list(&flags.initial_advertise_peer_urls)
             .is_ok_and(|urls| urls != [PEER_URL_DEFAULT]),
+        allows_anonymous: flags.allow_anonymous_peers,
         rejoin: flags.rejoin,
         force_new_cluster: forces_new_cluster(flags),
         learners_max: super::within("max-learners", flags.max_learners, 0..=7)?,
@@ -100,13 +101,16 @@ fn forces_new_cluster(flags: &ServeFlags) -> bool {
     }
 }
 
-/// Parses a comma-separated list. An empty list allows every value, like `*`.
+/// Parses a comma-separated list. An empty list stands for the default.
 fn allowed(flag: &'static str, text: &str, check: fn(&str) -> Result<(), String>) -> Result<Allowed, FlagError> {
     let entries: Vec<&str> = items(text).collect();
     if entries.is_empty() && text.contains(',') {
         return invalid(flag, "has commas but no entry: list the allowed values, or write * to allow all");
     }
-    if entries.is_empty() || entries.contains(&"*") {
+    if entries.is_empty() {
+        return Ok(Allowed::Local);
+    }
+    if entries.contains(&"*") {
         return Ok(Allowed::Any);
     }
     if entries.len() > ALLOWED_MAX {

@@ -115,7 +115,7 @@ impl MemberView {
     }
 
     /// Removes the texts that can name a key.
-    pub(super) fn hide_names(&mut self) {
+    pub(crate) fn hide_names(&mut self) {
         const HIDDEN: &str = "the role root can see the details";
         let Answer::Report { report, profile, .. } = &mut self.answer else { return };
         for finding in &mut report.findings {
