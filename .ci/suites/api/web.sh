@@ -12,10 +12,10 @@ have chromium chromium && have curl curl && node_packages web tests/web/package.
     test_environment ||
     skip "Chromium, the proxies or the generators are not available here"
 have openssl openssl && ETCD=$(.ci/fetch-etcd) && etcd_tool etcdctl && etcd_tool etcdutl || skip "etcd is not available here"
-selection=(39 tests/web)
+selection=(54 tests/web)
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     conda_tool prometheus prometheus=2.34.0 || skip "Prometheus is not available here"
-    selection=(41 tests/web/test_*.py tests/web/slow.py --capture no)
+    selection=(56 tests/web/test_*.py tests/web/slow.py --capture no)
 fi
 end_of_setup
 
