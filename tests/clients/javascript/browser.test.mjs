@@ -9,7 +9,7 @@ import { Client } from "../../../clients/javascript/revgate.mjs";
 import * as support from "./support.mjs";
 
 const { ALICE, faults, PATIENT, startMembers, startProxy, until } = support;
-const { chromium, firefox } = createRequire(import.meta.url)("playwright-core");
+const require = createRequire(import.meta.url);
 const SOURCE = readFileSync(`${support.ROOT}/clients/javascript/revgate.mjs`, "utf8");
 
 /** Runs in the page. `outcome` turns an error into its name and its code. */
@@ -20,10 +20,10 @@ async function setUp([source, endpoints, options]) {
   Object.assign(globalThis, { Client, client: new Client(endpoints, options), outcome, increment });
 }
 
-// Playwright 1.65 and later send a command that Firefox 157 does not know, so package.json has an older version.
+// Playwright 1.65 and later send a command that Firefox 157 does not know, so Firefox gets an older version.
 function launch() {
-  if (!process.env.FIREFOX) return chromium.launch({ executablePath: "/usr/bin/chromium" });
-  return firefox.launch({ channel: "moz-firefox", executablePath: process.env.FIREFOX });
+  if (!process.env.FIREFOX) return require("playwright-core").chromium.launch({ executablePath: "/usr/bin/chromium" });
+  return require("playwright-for-firefox").firefox.launch({ channel: "moz-firefox", executablePath: process.env.FIREFOX });
 }
 
 test("in a browser", async (suite) => {
