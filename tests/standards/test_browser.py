@@ -169,3 +169,10 @@ def test_a_refused_origin_can_send_and_read_nothing(page, guarded, name, request
     before, headers = Client(guarded.port).revision(), REQUEST_HEADERS | {"Accept-Language": "en"}
     assert blocked_headers(page("other"), guarded, request_.format(name), headers) == list(headers)
     assert Client(guarded.port).revision() == before
+
+
+@pytest.mark.parametrize("request_", [*WRITES, "GET /kv/{}"])
+def test_no_page_can_pose_as_a_proxy(page, guarded, member, name, request_):
+    headers = {"X-Forwarded-Host": "app.example", "X-Forwarded-Proto": "https", "X-Forwarded-Prefix": "/store"}
+    for server in (guarded, member):
+        assert blocked_headers(page("allowed"), server, request_.format(name), headers) == list(headers)
