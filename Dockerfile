@@ -1,6 +1,6 @@
 # syntax=docker/dockerfile:1
 # docker build --build-arg REVGATE_BUILD="$(git rev-parse --short HEAD)" -t revgate .
-# docker run -p 2379:2379 -v revgate-data:/data revgate
+# docker run -p 2379:2379 -v revgate-data:/data -e REVGATE_ROOT_PASSWORD=secret revgate
 
 # .ci/release reads the version of Rust from this line.
 FROM rust:1.100.1-bookworm AS build
