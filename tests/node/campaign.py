@@ -5,7 +5,7 @@ import os
 import random
 
 from load import under_load
-from release import GOOD, NAMES, break_last_pod, install, member_ids, settle, shell, upgrade
+from release import GOOD, NAMES, break_last_pod, install_open, member_ids, settle, shell, upgrade
 
 
 class Operator:
@@ -47,7 +47,7 @@ class Operator:
 
 
 def test_random_steps():
-    install()
+    install_open()
     operator = Operator(int(os.environ["CAMPAIGN_SEED"]))
     with under_load() as load:
         for number in range(int(os.environ["CAMPAIGN_ROUNDS"])):

@@ -4,7 +4,7 @@ import os
 import re
 
 import pytest
-from release import PAGES, ROOT, TAG, shell
+from release import LOGIN, PAGES, ROOT, TAG, shell
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -24,6 +24,7 @@ def namespace(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     os.symlink(ROOT / "charts", "charts")
     yield
+    LOGIN.clear()
     # pytest shows this output if the test has failed.
     logs = "kubectl logs --selector app.kubernetes.io/instance=kv --all-containers --prefix --ignore-errors"
     print(shell(f"kubectl get pods,jobs,pvc; kubectl events --types=Warning | tail -n 20; {logs}", succeeds=None))

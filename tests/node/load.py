@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from kit.client import unb64
-from release import REQUEST_ERRORS, SERVICE, host, keys, member_ids, put, try_put, until
+from release import LOGIN, REQUEST_ERRORS, SERVICE, host, keys, member_ids, put, try_put, until
 
 
 def is_listening(number: int) -> bool:
@@ -45,7 +45,8 @@ class Load:
             create = {"create_request": {"key": "AA==", "range_end": "AA==", "start_revision": revision}}
             connection = http.client.HTTPConnection(SERVICE, 2379, timeout=3)
             with contextlib.closing(connection), contextlib.suppress(*REQUEST_ERRORS):
-                connection.request("POST", "/v3/watch", json.dumps(create))
+                headers = {"Authorization": LOGIN["token"]} if LOGIN else {}
+                connection.request("POST", "/v3/watch", json.dumps(create), headers)
                 for line in connection.getresponse():
                     for event in json.loads(line).get("result", {}).get("events", []):
                         assert int(event["kv"]["mod_revision"]) == revision, "the watch has a gap"

@@ -4,25 +4,19 @@ import os
 
 import release as kv
 from load import under_load
-from release import shell
-
-
-def versions():
-    """Returns the versions of the programs in the pods."""
-    return {shell(f"kubectl exec {name} -- revgate --version").split()[1] for name in kv.NAMES[:3]}
+from release import OPEN, shell, versions
 
 
 def test_the_package_upgrades_the_last_release_under_writes_and_rolls_back():
     chart = f"{os.environ['NODE_RELEASE_FILES']}/revgate-{kv.TAG}.tgz"
-    shell(f"mkdir old; git -C {kv.ROOT} archive {os.environ['LAST_RELEASE']} charts grafana | tar -x -C old")
-    kv.install(chart="old/charts/revgate")
+    kv.install(chart=kv.released_chart(os.environ["LAST_RELEASE"]))
     ids, [released] = kv.member_ids(), versions()
     assert released != kv.TAG
     with under_load() as load:
         for command, version in (
-            (f"helm upgrade kv {chart} --reuse-values", kv.TAG),
+            (f"helm upgrade kv {chart} --reuse-values {OPEN}", kv.TAG),
             ("helm rollback kv", released),
-            (f"helm upgrade kv {chart} --reset-then-reuse-values", kv.TAG),
+            (f"helm upgrade kv {chart} --reset-then-reuse-values {OPEN}", kv.TAG),
         ):
             with load.step(command):
                 shell(command)

@@ -29,9 +29,13 @@ QUICK = (
     "--set resources.requests.cpu=100m,resources.requests.memory=64Mi,shutdownDelaySeconds=2"
     ",startupProbe.periodSeconds=1,readinessProbe.periodSeconds=1"
 )
-AUTH = "--set auth.enabled=true,auth.rootPassword=first"
+OPEN = "--set auth.allowAnonymous=true"
+GENERATED = "--set auth.enabled=true"
+AUTH = f"{GENERATED},auth.rootPassword=first"
 BAD, GOOD = (f"--set config.settings.compaction-reads-wait={value}" for value in ("soon", "1m"))
 USED_BLOCKS: set[str] = set()
+# The password and the token of root, if the calls of the current test log in.
+LOGIN: dict[str, str] = {}
 
 until = partial(client.until, interval=0.5, seconds=WAIT_SECONDS_MAX, tolerate=())
 
@@ -102,6 +106,25 @@ def install(flags: str = "", chart: str = "charts/revgate") -> str:
     return run(f"helm install kv {chart} {QUICK} {flags}")
 
 
+def install_open(flags: str = "") -> str:
+    return install(f"{OPEN} {flags}")
+
+
+def released_chart(commit: str) -> str:
+    """Unpacks the chart of a release, and returns its path."""
+    shell(f"mkdir old; git -C {ROOT} archive {commit} charts grafana | tar -x -C old")
+    return "old/charts/revgate"
+
+
+def versions() -> set[str]:
+    """Returns the versions of the programs in the pods."""
+    return {shell(f"kubectl exec {name} -- revgate --version").split()[1] for name in NAMES[:3]}
+
+
+def generated_password() -> str:
+    return unb64(get("secret kv-revgate-auth")["data"]["root-password"]).decode()
+
+
 def uninstall() -> None:
     """Waits until the pods are gone. The default strategy of Helm 4.2 can give up before it has seen them."""
     shell("helm uninstall kv --wait=legacy --cascade foreground")
@@ -112,8 +135,8 @@ def upgrade(flags: str, succeeds: bool | None = True) -> str:
     return shell(f"helm upgrade kv charts/revgate --reuse-values {flags}", succeeds)
 
 
-def break_last_pod() -> None:
-    upgrade(BAD)
+def break_last_pod(flags: str = "") -> None:
+    upgrade(f"{BAD} {flags}")
     until(lambda: '"exitCode": 2' in json.dumps(pods()[-1:]), "the last pod has refused the setting")
 
 
@@ -121,22 +144,40 @@ def host(number: int) -> str:
     return f"{NAMES[number]}.{HEADLESS}"
 
 
-def request(method: str, path: str, body: str | None = None, to: str = SERVICE, port: int = 2379) -> tuple[int, str]:
+def request(
+    method: str, path: str, body: str | None = None, to: str = SERVICE, port: int = 2379, token: str = ""
+) -> tuple[int, str]:
     """Returns the status and the body, or 0 and the error."""
     with contextlib.closing(http.client.HTTPConnection(to, port, timeout=3)) as connection:
         try:
             connection.connect()
             connection.sock.settimeout(60 if len(body or "") > 1000 else 3)
-            connection.request(method, path, body)
+            connection.request(method, path, body, {"Authorization": token} if token else {})
             response = connection.getresponse()
             return response.status, response.read().decode()
         except REQUEST_ERRORS as error:
             return 0, repr(error)
 
 
+def renew_token() -> bool:
+    login = json.dumps({"name": "root", "password": LOGIN["password"]})
+    status, body = request("POST", "/v3/auth/authenticate", login)
+    if status == http.HTTPStatus.OK:
+        LOGIN["token"] = json.loads(body)["token"]
+    return status == http.HTTPStatus.OK
+
+
+def act_as_root(password: str) -> None:
+    """Makes `call` and the load log in, until the test ends."""
+    LOGIN["password"] = password
+    until(renew_token, "root can log in")
+
+
 def call(method: str, to: str = SERVICE, **fields: object) -> Any:
     """Calls etcd's API. Returns None if that fails."""
-    status, body = request("POST", f"/v3/{method}", json.dumps(fields), to)
+    status, body = request("POST", f"/v3/{method}", json.dumps(fields), to, token=LOGIN.get("token", ""))
+    if status == http.HTTPStatus.UNAUTHORIZED and LOGIN:
+        renew_token()
     return json.loads(body) if status == http.HTTPStatus.OK else None
 
 

@@ -6,8 +6,7 @@ import time
 from pathlib import Path
 
 from block import block
-from kit.client import unb64
-from release import QUICK, ROOT, SERVICE, TAG, get, install, request, run, shell, until, upgrade
+from release import QUICK, ROOT, SERVICE, TAG, generated_password, get, install, request, run, shell, until, upgrade
 
 PAGE = ROOT / "docs/authentication.md"
 TOKEN = "/var/run/secrets/revgate/token"
@@ -44,7 +43,7 @@ def start_pod():
 def test_a_pod_mirrors_its_folder_across_a_renewal_of_its_token():
     Path("accounts.yaml").write_text(block(PAGE, "Service accounts", "yaml"))
     install("--values accounts.yaml --set config.settings.election-timeout=3000")
-    password = unb64(get("secret kv-revgate-auth")["data"]["root-password"]).decode()
+    password = generated_password()
     root = f"revgate --endpoint {SERVICE}:2379 --user root:{password}"
     start_pod()
     first_token = shell(f"{IN_POD} cat {TOKEN}")
@@ -86,10 +85,7 @@ def test_no_command_replaces_the_password_of_root_unasked():
     def logs_in(password):
         return request("POST", "/v3/auth/authenticate", json.dumps({"name": "root", "password": password}))[0] == 200
 
-    def generated():
-        return unb64(get("secret kv-revgate-auth")["data"]["root-password"]).decode()
-
-    values = "--set replicaCount=1,auth.enabled=true,auth.serviceAccounts.enabled=true"
+    values = "--set replicaCount=1,auth.enabled=true"
     shell("kubectl create secret generic own --from-literal=root-password=our-own")
     install(f"{values},auth.existingSecret=own")
     forgetful = f"helm upgrade kv charts/revgate {QUICK} {values}"
@@ -97,8 +93,10 @@ def test_no_command_replaces_the_password_of_root_unasked():
     shell(f"helm uninstall kv --wait; ! helm install kv charts/revgate {QUICK} {values} --timeout 40s")
     until(lambda: logs_in("our-own"), "root still has its password")
     run(f"{forgetful},auth.resetRootPassword=true")
-    password = generated()
+    password = generated_password()
     until(lambda: logs_in(password), "root has the random password")
     shell("helm uninstall kv --wait")
     install(values)
-    until(lambda: generated() == password and logs_in(password), "the password has outlasted the uninstallation")
+    until(
+        lambda: generated_password() == password and logs_in(password), "the password has outlasted the uninstallation"
+    )

@@ -4,13 +4,28 @@ from pathlib import Path
 
 from block import block
 from load import under_load
-from release import GOOD, NODE_ADDRESS, ROOT, install, member_ids, request, shell, uids, until, upgrade
+from release import (
+    GENERATED,
+    GOOD,
+    NODE_ADDRESS,
+    ROOT,
+    act_as_root,
+    generated_password,
+    install,
+    member_ids,
+    request,
+    shell,
+    uids,
+    until,
+    upgrade,
+)
 
 
 def test_three_members_upgrade_and_roll_back_under_writes():
     # A busy machine must not cause an election during `helm test`.
-    install("--set config.settings.election-timeout=3000")
+    install(f"{GENERATED} --set config.settings.election-timeout=3000")
     shell("helm test kv")
+    act_as_root(password := generated_password())
     ids = member_ids()
     with under_load() as load:
         for name, begin in (("upgrade", lambda: upgrade(GOOD)), ("rollback", lambda: shell("helm rollback kv"))):
@@ -18,6 +33,7 @@ def test_three_members_upgrade_and_roll_back_under_writes():
             with load.step(name):
                 begin()
             assert not set(before) & set(uids())
+            assert (generated_password(), request("GET", "/kv/first")[0]) == (password, 401)
     assert member_ids() == ids
 
 

@@ -199,7 +199,7 @@ def test_moves_a_dependency_without_a_password():
     shell("helm install app ./app --set etcd.enabled=true --wait")
     one_pod = re.sub(r"\{http.*\}", "{http://app-etcd-0.app-etcd-headless:2379}", FOLLOW)
     with writing(etcd) as stopped:
-        follow(without_password(one_pod), "--set replicaCount=1")
+        follow(without_password(one_pod), f"--set replicaCount=1 {kv.OPEN}")
         stopped.use(etcd)
 
     assert "warning" not in finish(without_password(FINISH))

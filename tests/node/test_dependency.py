@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from block import block
-from release import NODE_ADDRESS, ROOT, TAG, get, make_certificates, request, shell, until
+from release import NODE_ADDRESS, OPEN, ROOT, TAG, get, make_certificates, released_chart, shell, until
 
 NAMESPACE = "platform"
 KUBECTL, HELM = (f"{program} --namespace {NAMESPACE}" for program in ("kubectl", "helm"))
@@ -38,8 +38,12 @@ spec:
   containers:
     - name: read
       image: registry.example/curlimages/curl:8.11.1
-      command: [/bin/sh, -c, 'until curl -fs --max-time 2 $0/kv/greeting; do sleep 0.2; done; echo; sleep 3600']
+      command:
+        [/bin/sh, -c, 'until curl -fs -m 2 -u root:$PASSWORD $0/kv/greeting; do sleep 0.2; done; echo; sleep 3600']
       args: [{{ include "revgate.endpoint" . }}]
+      env:
+        - name: PASSWORD
+          valueFrom: {secretKeyRef: {name: {{ include "revgate.authSecretName" . }}, key: root-password}}
 {{- end }}
 """
 
@@ -134,7 +138,7 @@ def test_the_application_of_a_parent_reads_a_key_under_an_assigned_user(images):
     deploy("--set store.enabled=false")
     assert get(f"statefulsets,pods --namespace {NAMESPACE}")["items"] == []
     deploy()
-    until(lambda: request("PUT", "/kv/greeting", "hello", HOST)[0] in (200, 201), "a write succeeds")
+    shell(f"{KUBECTL} exec application -- sh -c 'curl -f -u root:$PASSWORD -X PUT {HOST}:2379/kv/greeting -d hello'")
     until(lambda: "hello" in shell(f"{KUBECTL} logs application"), "the application has read the key")
     shell(f"{HELM} test shop")
     [member] = get(f"pod shop-store-0 --namespace {NAMESPACE}")["status"]["containerStatuses"]
@@ -181,12 +185,14 @@ def test_the_jobs_and_a_restore_work_under_an_assigned_user(images):
 
 
 def test_a_release_of_chart_1_0_keeps_the_images_that_the_global_registry_lacks():
-    shell(f"mkdir old; git -C {ROOT} archive {os.environ['LEVEL_8_RELEASE']} charts grafana | tar -x -C old")
+    chart = released_chart(os.environ["LEVEL_8_RELEASE"])
     values = {"global": {"imageRegistry": "empty.example"}, "image": {"tag": TAG}}
     Path("values.yaml").write_text(json.dumps(QUICK | values))
-    shell("helm install kv old/charts/revgate --values values.yaml --wait")
+    # The current image serves an open store only with the variable, which that chart does not set.
+    variable = "extraEnv[0].name=REVGATE_ALLOW_ANONYMOUS,extraEnv[0].value=true"
+    shell(f"helm install kv {chart} --values values.yaml --set-string '{variable}' --wait")
     for _ in range(2):
-        assert "keeps its images" in shell("helm upgrade kv charts/revgate --reuse-values --wait")
+        assert "keeps its images" in shell(f"helm upgrade kv charts/revgate --reuse-values {OPEN} --wait")
         assert "empty.example" not in shell("helm get manifest kv; helm get hooks kv")
     shell("helm test kv")
     agreed = shell("helm upgrade kv charts/revgate --reuse-values --set useGlobalRegistry=true --dry-run=server")

@@ -7,18 +7,34 @@ from concurrent.futures import ThreadPoolExecutor
 import release as kv
 from kit.client import b64
 from load import under_load
-from release import AUTH, GOOD, NAMES, host, install, keys, put, request, run, settle, shell, uids, until, upgrade
+from release import (
+    AUTH,
+    GOOD,
+    NAMES,
+    host,
+    install,
+    install_open,
+    keys,
+    put,
+    request,
+    run,
+    settle,
+    shell,
+    uids,
+    until,
+    upgrade,
+)
 
 ONE = "--set replicaCount=1"
 
 
 def test_the_released_chart_upgrades_in_place_and_a_bad_setting_costs_one_member():
-    shell(f"mkdir old; git -C {kv.ROOT} archive {os.environ['LEVEL_7_RELEASE']} charts grafana | tar -x -C old")
-    install("--set image.tag=released,terminationGracePeriodSeconds=20", chart="old/charts/revgate")
+    chart = kv.released_chart(os.environ["LEVEL_7_RELEASE"])
+    install("--set image.tag=released,terminationGracePeriodSeconds=20", chart=chart)
     put("kept")
     ids = kv.member_ids()
     for tag in ("released", kv.TAG):
-        kv.break_last_pod()
+        kv.break_last_pod(kv.OPEN)
         shell(f"kubectl delete pod {NAMES[0]}")
         assert keys(0) == {"kept"}
         until(lambda: all(map(kv.is_ready, kv.pods()[:2])), "the other pods are ready")
@@ -38,7 +54,7 @@ def test_the_released_chart_upgrades_in_place_and_a_bad_setting_costs_one_member
 
 
 def test_no_rollout_stops_a_second_member():
-    install()
+    install_open()
     upgrade(GOOD)
     settle()
     volume = kv.volume(f"data-{NAMES[0]}")
@@ -53,7 +69,7 @@ def test_no_rollout_stops_a_second_member():
 
 
 def test_rollbacks_get_through_without_a_quorum_and_across_authentication_and_tls():
-    install(f"""{ONE} --set-json 'quotas=[{{"prefix":"a/","bytes":"1KiB"}}]'""")
+    install_open(f"""{ONE} --set-json 'quotas=[{{"prefix":"a/","bytes":"1KiB"}}]'""")
     put("kept")
     upgrade(f"{kv.BAD} --no-hooks")
     until(lambda: not request("GET", "/livez")[0], "the member is down")
@@ -89,7 +105,7 @@ def test_a_new_store_is_closed_without_a_job_and_names_no_key():
 
 
 def test_a_scale_down_refuses_no_connection_and_restarts_no_other_pod():
-    install()
+    install_open()
     put("key")
     before, results = uids(), []
     with ThreadPoolExecutor() as threads:
@@ -102,7 +118,7 @@ def test_a_scale_down_refuses_no_connection_and_restarts_no_other_pod():
 
 
 def test_a_full_backup_volume_recovers_and_keeps_its_last_intact_backup():
-    install(f"{ONE} --set backup.enabled=true")
+    install_open(f"{ONE} --set backup.enabled=true")
     assert kv.run_job("backup", 1)
     volume = kv.volume("kv-revgate-backup")
     shell(f"mount -t tmpfs -o size=3m,mode=777 tmpfs {volume}")
@@ -123,7 +139,7 @@ def test_a_full_backup_volume_recovers_and_keeps_its_last_intact_backup():
 
 
 def test_a_small_memory_limit_causes_refusals_and_is_named():
-    install(f"{ONE} --set resources.limits.memory=192Mi")
+    install_open(f"{ONE} --set resources.limits.memory=192Mi")
     put("first")
     with ThreadPoolExecutor(150) as threads:
         statuses = set(threads.map(lambda n: request("PUT", f"/kv/{n}", "v" * 1_000_000)[0], range(600)))

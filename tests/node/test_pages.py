@@ -1,6 +1,5 @@
 """Runs each command of the chart's pages and of its notes."""
 
-import contextlib
 import json
 import os
 import re
@@ -10,25 +9,34 @@ from pathlib import Path
 import pytest
 import release as kv
 from load import under_load
-from release import NAMES, NODE_ADDRESS, daemon, documented, install, keys, put, request, run, shell, uids, until
+from release import (
+    NAMES,
+    NODE_ADDRESS,
+    daemon,
+    documented,
+    install,
+    install_open,
+    keys,
+    put,
+    request,
+    run,
+    shell,
+    uids,
+    until,
+)
 
 ONE = "--set replicaCount=1"
 
 
-def follow_notes(password=""):
-    """Runs the commands of the notes as their reader would."""
-    token, notes = "", shell("helm get notes kv")
-    with contextlib.ExitStack() as forwarding:
-        for command in re.findall(r"^  ((?:kubectl|curl|helm|revgate) .*)", notes, re.MULTILINE):
-            if "port-forward" in command:
-                forwarding.close()
-                forwarding.enter_context(daemon(command))
-                until(lambda: shell("ss -Hltn sport 2379"), "the port is forwarded")
-            elif command.startswith("curl"):
-                output = shell(f"{command.replace('…', password)} -sS --fail-with-body -H 'Authorization: {token}'")
-                token = json.loads(output)["token"] if "authenticate" in command else token
-            else:
-                shell(f"REVGATE_PASSWORD={password} {command.replace('finish', 'finish --yes')}")
+def follow_notes():
+    """Pastes the first command of the notes into one terminal, and the others into a second. Returns their output."""
+    notes = shell("helm get notes kv").replace("migrate finish", "migrate finish --yes")
+    forward, *commands = re.findall(r"^  ((?!https?:)\S.*)", notes, re.MULTILINE)
+    # The variable replaces the prompt for the password.
+    script = re.sub("(?m)^revgate", "REVGATE_PASSWORD=$password revgate", "\n".join(commands))
+    with daemon(forward):
+        until(lambda: shell("ss -Hltn sport 2379"), "the port is forwarded")
+        return shell(script.replace("curl", "curl -sS --fail-with-body"))
 
 
 def define(*kinds):
@@ -48,24 +56,26 @@ def define(*kinds):
 
 def test_installs_connects_upgrades_and_uninstalls():
     run(documented("Install"))
+    kv.act_as_root(password := kv.generated_password())
     ids = kv.member_ids()
-    follow_notes()
+    assert f"hello{password}\n" in follow_notes()
     with daemon(documented("Connect")):
-        until(lambda: "ok" in shell(documented("Connect", 1), succeeds=None).split(), "the member is ready")
+        until(lambda: shell("ss -Hltn sport 2379"), "the port is forwarded")
+        assert shell(documented("Connect", 1)).endswith("hello")
     with under_load() as load, load.step("upgrade"):
         shell(documented("Upgrade"))
     kv.uninstall()
-    install()
-    assert kv.member_ids() == ids and "first" in keys()
+    install(kv.GENERATED)
+    assert kv.generated_password() == password and kv.member_ids() == ids and "first" in keys()
     shell(documented("Upgrade", 1))
-    assert not kv.get("pvc")["items"]
+    assert not kv.get("pvc,secrets")["items"]
 
 
 def test_changes_settings_and_is_scraped():
     define("ServiceMonitor.monitoring.coreos.com", "PrometheusRule.monitoring.coreos.com")
     define("HTTPRoute.gateway.networking.k8s.io")
     shell("""kubectl patch storageclass local --patch '{"allowVolumeExpansion":true}'""")
-    install(ONE)
+    install_open(ONE)
     for script in (documented("Change settings"), documented("Change settings", 1), documented("Resources")):
         run(script)
     before = uids()
@@ -93,7 +103,7 @@ def test_changes_settings_and_is_scraped():
 
 
 def test_scales_replaces_a_member_and_recovers_from_a_lost_quorum():
-    install()
+    install_open()
     ids, before = kv.member_ids(), uids()
     with under_load() as load:
         with load.step("scale"):
@@ -118,7 +128,10 @@ def test_scales_replaces_a_member_and_recovers_from_a_lost_quorum():
 
 
 def test_sets_up_authentication_and_tls():
-    install(ONE)
+    install_open(ONE)
+    assert "hello" in follow_notes()
+    kv.upgrade(f"{kv.GENERATED} --wait")
+    kv.log_in(kv.generated_password())
     run(documented("Authentication"))
     first = shell(documented("Authentication", 1))
     run(documented("Authentication", 2))
@@ -129,7 +142,7 @@ def test_sets_up_authentication_and_tls():
     put("open")
     kv.make_certificates()
     run(f"{documented('TLS').strip()} {kv.AUTH} --wait")
-    follow_notes("first")
+    assert "hellofirst" in follow_notes()
     kv.uninstall()
     define("Certificate.cert-manager.io")
     shell("kubectl create secret generic kv-revgate-tls --from-file=tls.crt --from-file=tls.key --from-file=ca.crt")
@@ -153,7 +166,7 @@ def test_follows_an_etcd_and_takes_over():
             shell(f"curl -f --retry 60 --retry-connrefused 127.0.0.1:32378/v3/{path} -d '{json.dumps(fields)}'")
         Path("password").write_text("secret\n")
         run(re.sub(r'\["https.*"]', json.dumps([url]), documented("Follow an etcd")).strip() + f" {kv.QUICK}")
-        follow_notes("secret")
+        follow_notes()
     run(documented("Follow an etcd", 1))
     assert shell(f"revgate get a --user root:secret --endpoint http://{kv.host(0)}:2379").strip() == "b"
 
@@ -173,7 +186,7 @@ def back_up(minute):
 
 
 def test_restores_a_backup_from_a_bucket_only_once(with_bucket):
-    install("--set backup.keep=2")
+    install_open("--set backup.keep=2")
     run(with_bucket(documented("Backups", 1)))
     for minute, key in enumerate(["first", "second", "lost"], 29000000):
         put(key)
@@ -186,7 +199,8 @@ def test_restores_a_backup_from_a_bucket_only_once(with_bucket):
 
 
 def test_restores_a_backup_from_a_volume_after_failed_attempts():
-    install(f"{ONE} --set backup.keep=2")
+    install(f"{ONE} {kv.GENERATED} --set backup.keep=2")
+    kv.act_as_root(kv.generated_password())
     run(documented("Backups"))
     for minute, key in enumerate(["first", "second", "lost"], 29000000):
         put(key)
@@ -200,7 +214,7 @@ def test_restores_a_backup_from_a_volume_after_failed_attempts():
 
 
 def test_verifies_the_continuous_backup_and_goes_back_in_time(with_bucket):
-    install(ONE)
+    install_open(ONE)
     run(with_bucket(documented("Continuous backup")))
     run(documented("Continuous backup", 1))
     put("kept")

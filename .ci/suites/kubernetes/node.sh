@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the chart, and kubeadm's static pod, on a real kubelet. The short form installs three members, and upgrades and rolls
-# back under writes, and runs the pod of docs/recipes.md and a parent chart. The long form adds mistakes of operators, and each command of the
-# chart's pages. Needs root and cgroup v1.
+# back under writes, and runs the pod of docs/recipes.md and a parent chart. The long form adds mistakes of operators, upgrades from the last
+# release, and each command of the chart's pages. Needs root and cgroup v1.
 # With NODE_RELEASE_FILES, the node gets the image from these files of .ci/release, and an image of the last release.
 source "$(dirname "$0")/../../lib.sh"
 
@@ -20,6 +20,7 @@ if [ -n "${REVGATE_CI_LONG:-}" ]; then
     conda_tool rclone rclone=1.73.3 && conda_tool prometheus prometheus=2.34.0 && conda_tool minio minio-server=2025.01.20 &&
         ETCD=$(.ci/fetch-etcd) || skip "rclone, Prometheus, MinIO or etcd is not available here"
     build_release "$LEVEL_7_RELEASE"
+    build_release "$LAST_RELEASE"
 fi
 end_of_setup
 
@@ -32,10 +33,12 @@ node up
 if [ -n "${NODE_RELEASE_FILES:-}" ]; then
     node exec ctr --namespace k8s.io images import --base-name docker.io/library/revgate - \
         <"$NODE_RELEASE_FILES/revgate-$IMAGE_TAG-image.oci.tar"
-    released="$TOOL_DIR/bin/revgate-$LAST_RELEASE"
-    node image "revgate:$("$released" --version | awk 'NR == 1 { print $2 }')" "revgate=$released"
 else
     node image "revgate:$IMAGE_TAG" revgate "etcd=$REVGATE"
+fi
+if [ -n "${NODE_RELEASE_FILES:-}${REVGATE_CI_LONG:-}" ]; then
+    released="$TOOL_DIR/bin/revgate-$LAST_RELEASE"
+    node image "revgate:$("$released" --version | awk 'NR == 1 { print $2 }')" "revgate=$released"
 fi
 IMAGE_USER=0:0 node image "registry.example/etcd:$IMAGE_TAG" "etcd=$REVGATE"
 node image curlimages/curl:8.11.1 curl busybox
@@ -58,7 +61,7 @@ export PYTHON="$WORK/python" PORT=0
 if [ $# -gt 0 ]; then
     selection=("$@")
 elif [ -n "${REVGATE_CI_LONG:-}" ]; then
-    selection=(26 tests/node)
+    selection=(28 tests/node)
 else
     selection=(4 tests/node/test_basics.py tests/node/test_sync.py
         tests/node/test_dependency.py::test_the_application_of_a_parent_reads_a_key_under_an_assigned_user)
