@@ -19,7 +19,7 @@ const REQUESTS: [(&str, &str, Option<&str>); 10] = [
     ("/v3/watch?requireLeader", WATCH, Some("requireLeader")),
     ("/v3/watch?require_leader=ture", WATCH, Some("require_leader=true")),
     ("/v3/lease/keepalive", r#"{"ID":1}"#, None),
-    ("/v3/lease/keepalive", r#"{"lease":1}"#, Some("lease")),
+    ("/v3/lease/keepalive", r#"{"ID":1,"TTL":5}"#, Some("TTL")),
     ("/v3/election/observe", r#"{"name":"ZQ==","since":1}"#, Some("since")),
 ];
 
@@ -79,6 +79,7 @@ async fn reads_refuse_a_misspelled_field() {
         ("/v3/kv/txn", r#"{"success":[{"request_range":{"key":"YQ==","sort_ordr":2}}]}"#, "sort_ordr"),
         ("/v3/lease/timetolive", r#"{"id":1}"#, "id"),
         ("/v3/lease/keepalive", r#"{"id":1}"#, "id"),
+        ("/v3/lease/keepalive", r#"{"lease":1}"#, "lease"),
         ("/v3/maintenance/hashkv", r#"{"rev":1}"#, "rev"),
         ("/v3/cluster/member/list", r#"{"linearisable":true}"#, "linearisable"),
         ("/v3/election/observe", r#"{"nmae":"ZQ=="}"#, "nmae"),
