@@ -10,8 +10,8 @@ use tokio::time::{sleep, timeout};
 use super::error::ServerError;
 use crate::member::{Core, WorkKind};
 
-/// Longest wait for the current users of the cluster, in election timeouts.
-const WAIT_ELECTION_TIMEOUTS: u32 = 3;
+/// Longest wait for the current users of the cluster. The member has already waited for a leader.
+const WAIT_MAX: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Fails if the store is known to be open, and `may_refuse` is true. Otherwise only warns.
@@ -26,7 +26,7 @@ pub(super) async fn check(core: &Core, may_refuse: bool) -> Result<(), ServerErr
             sleep(RETRY_PAUSE).await;
         }
     };
-    drop(timeout(WAIT_ELECTION_TIMEOUTS * settings.election_timeout, learn).await);
+    drop(timeout(WAIT_MAX, learn).await);
     if core.has_authentication() {
         return Ok(());
     }

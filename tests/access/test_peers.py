@@ -107,7 +107,8 @@ def test_a_copy_that_requires_certificates_needs_no_setting(site: Site, closed_e
     copy.start().wait_ready(lambda: run(*get).stdout.strip() == SECRET)
 
 
-def test_a_copy_that_cannot_reach_etcd_refuses_anonymous_clients(site: Site) -> None:
+def test_a_copy_that_cannot_reach_etcd_starts_and_says_why(site: Site) -> None:
     copy = site.member(f"--follow=https://{HOST}:{free_port()}", *site.identity("follow-")).start()
-    status, text = until(lambda: answer(f"{copy.url}/kv/a", "PUT", "1"), "a response", tolerate=OSError)
-    assert status == 403 and "--follow-cert" in text
+    status, _ = until(lambda: answer(f"{copy.url}/kv/a", "PUT", "1"), "a response", tolerate=OSError)
+    assert status == 503 and "--follow-cert" in copy.log_text()
+    until(lambda: json.loads(fetch(f"{copy.url}/migration"))["problem"], "the report has the reason")

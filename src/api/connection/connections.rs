@@ -31,6 +31,7 @@ use crate::{
     config::{Visitor, is_loopback},
     error::ApiError,
     limits::{self, Hold, LimitKind},
+    member::Mode,
     service::ClientKey,
     sync::Mutex,
 };
@@ -250,6 +251,10 @@ impl Connection {
 
     #[cold]
     fn refuse(&self) -> ApiError {
+        // The first copy may bring the users of etcd, so the client should try again.
+        if self.api.services.core.mode() == Mode::AwaitingCopy {
+            return ApiError::NoLeader;
+        }
         let advice = self.api.services.core.settings.login_advice();
         self.api.access.log_refused_client(self.peer().ip(), &advice);
         ApiError::Forbidden(advice)

@@ -39,7 +39,12 @@ use super::{
     connection::{exchange::Exchange, state::Api},
     telemetry::meter::Meter,
 };
-use crate::{error::ApiError, features::follow::MigrationStatus, service::Check};
+use crate::{
+    error::ApiError,
+    features::follow::MigrationStatus,
+    member::{Caller, Mode},
+    service::Check,
+};
 
 /// The OpenAPI document. It is generated from the .proto files, see `api/tests/openapi`.
 pub(crate) const OPENAPI_DOCUMENT: &str = include_str!("../../../openapi/revgate.json");
@@ -136,7 +141,10 @@ async fn metrics(State(api): State<Arc<Api>>, observer: Observer) -> Response {
 }
 
 async fn migration(State(api): State<Arc<Api>>, observer: Observer) -> Result<Json<MigrationStatus>, ApiError> {
-    api.services.features.migration.status(observer.caller()?).map(Json)
+    // Before the first copy, the report tells everybody why that copy is missing.
+    let is_public = api.services.core.mode() == Mode::AwaitingCopy;
+    let anybody = Caller::default();
+    api.services.features.migration.status(if is_public { &anybody } else { observer.caller()? }).map(Json)
 }
 
 async fn live(State(api): State<Arc<Api>>, check: Option<Path<String>>, RawQuery(query): RawQuery) -> Response {

@@ -219,8 +219,9 @@ fn variables_of_kubernetes_services_are_no_settings() {
 fn an_empty_value_of_any_flag_in_any_source_means_the_default() {
     let root = help::arranged(Cli::command());
     let names = settings_flags(root.find_subcommand("serve").expect("the command")).map(long_name);
-    // The ids of a cluster depend on its token, which may be empty.
-    let names: Vec<&str> = names.filter(|name| ![CONFIG_FILE, "initial-cluster-token"].contains(name)).collect();
+    // The ids of a cluster depend on its token, which may be empty. An empty password is refused.
+    let others = [CONFIG_FILE, "initial-cluster-token", "root-password"];
+    let names: Vec<&str> = names.filter(|name| !others.contains(name)).collect();
     let each = |format: fn(&str) -> String| names.iter().map(|name| format(name)).collect::<Vec<_>>();
     let flags = each(|name| format!("--{name}="));
     let variables =

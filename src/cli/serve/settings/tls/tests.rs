@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::config::{Settings, TlsPolicies};
 
-const SERVER: &str = "--cert-file=c --key-file=k --trusted-ca-file=a";
+const SERVER: &str = "--cert-file=c --key-file=k --trusted-ca-file=a --listen-client-urls=https://127.0.0.1:1";
 const PEER: &str = "--peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=a";
 
 fn settings(flags: &str) -> Result<Settings, String> {
