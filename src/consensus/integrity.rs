@@ -1,10 +1,13 @@
 //! Stops a member whose files are damaged, or whose past contradicts that of its leader.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{io, sync::atomic::Ordering, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{handle::Consensus, network::transport::PeerCall, read_index::wait_until_applied};
+use super::{
+    handle::Consensus, network::transport::PeerCall, read_index::wait_until_applied,
+    state_machine::snapshot::SnapshotData,
+};
 use crate::{
     mvcc::LogPosition,
     proto::{peerpb as pb, revgatepb::internal_raft_request::Request},
@@ -96,6 +99,40 @@ impl Consensus {
             self.diverge(format!("entry {} of the leader differs: the cluster has formed twice", own.index));
         }
         !is_other
+    }
+
+    /// Records a difference if the digest of the leader, or the history in its snapshot, contradicts the data of this
+    /// member. The regular comparison may come too late, and only the history survives a restart of the leader.
+    pub(super) async fn compare_with_snapshot(&self, leader: u64, snapshot: &mut SnapshotData) {
+        let (store, SnapshotData::Received(received)) = (&self.inner.store, snapshot) else { return };
+        let (index, own) = store.newest_digest();
+        // Up to that index, a member has only its own files and flags.
+        if index <= LogPosition::RESTORED.index || store.faults().is_any() {
+            return;
+        }
+        let differs = store.has_changes_missing_in(&received.file)
+            || matches!(
+                self.ask(leader, pb::control_request::Request::State(index)).await,
+                Some(pb::control_response::Response::State(state))
+                    if !state.is_damaged && state.digest.is_some_and(|digest| digest != own)
+            );
+        if differs {
+            let what = format!("after log entry {index}, the data of this member differs from that of the leader");
+            tracing::error!(what, "found damage");
+            store.faults().set_difference(Some(what));
+        }
+    }
+
+    /// Fails while the data differs from that of other members, because it may hold the only copy of a write.
+    pub(super) fn check_may_overwrite(&self) -> io::Result<()> {
+        let Some(difference) = self.inner.store.faults().difference() else { return Ok(()) };
+        self.inner.member.status.has_refused_snapshot.store(true, Ordering::Relaxed);
+        Err(io::Error::other(format!("the follower keeps its files until its repair: {difference}")))
+    }
+
+    /// Returns true if a difference has made this member refuse a snapshot since the last call.
+    pub(crate) fn take_refused_snapshot(&self) -> bool {
+        self.inner.member.status.has_refused_snapshot.swap(false, Ordering::Relaxed)
     }
 
     /// Returns the digest of the state after a log entry. Waits a short time for the entry.

@@ -56,6 +56,8 @@ pub(super) struct MemberStatus {
     is_retiring: AtomicBool,
     is_condemned: AtomicBool,
     pub(super) has_diverged: AtomicBool,
+    /// Set when the member refuses a snapshot because its data differs.
+    pub(super) has_refused_snapshot: AtomicBool,
     /// True while committed entries or applied changes wait without progress.
     pub(super) is_apply_stuck: AtomicBool,
     /// Set when the disk fails to read entries for a follower.

@@ -1,9 +1,9 @@
-//! Compares the newest changes of a closed file with the history of another member.
+//! Compares the newest changes of a member with the history of another one.
 //!
-//! Only the stored sums of the file take part, so damaged records do not matter.
+//! Only sums take part, so damaged records do not matter.
 
 use super::{
-    MvccError, Store, buckets,
+    MvccError, Replacement, Store, buckets,
     checksum::BLOCK_REVISIONS,
     restore::compaction_mark,
     verify::{first_revision, stored_blocks},
@@ -36,5 +36,19 @@ impl Store {
             && !self.has_gaps()
             && revisions.compacted < first
             && !ends.any(|last| revisions.sums.changes(first, last) == changes.sum)
+    }
+
+    /// Returns true if the history in a snapshot proves that it lacks changes of this store.
+    pub(crate) fn has_changes_missing_in(&self, snapshot: &Replacement) -> bool {
+        let (other, is_complete) = (&snapshot.contents, !self.has_gaps());
+        let (current, is_different) = {
+            let own = self.shared().revisions.read();
+            let first = own.compacted.max(other.compact_revision).max(1).saturating_add(1);
+            let last = own.current.min(other.current_revision);
+            (own.current, snapshot.is_indexed() && own.sums.changes(first, last) != other.key_sums.changes(first, last))
+        };
+        // Read after the revision, which can therefore be at most one entry ahead.
+        let is_later = snapshot.position().index > self.newest_digest().0;
+        is_complete && (is_different || (is_later && other.current_revision < current))
     }
 }

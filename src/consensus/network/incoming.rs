@@ -232,15 +232,18 @@ impl Consensus {
         if own_vote > vote || (own_vote == vote && self.inner.store.durable_position().index >= position.index) {
             return Ok(Outcome::Finished(wire::write_vote(own_vote)));
         }
+        self.check_may_overwrite()?;
         let (snapshot, _receiver) =
             member.log.snapshot_thread().run(move || Ok((receiver.receive(&chunk)?, receiver))).await?;
-        let Some(snapshot) = snapshot else { return Ok(Outcome::Stored(pb::Empty {})) };
+        let Some(mut snapshot) = snapshot else { return Ok(Outcome::Stored(pb::Empty {})) };
         if !vote.committed
             || position.term > vote.leader_id.term
             || snapshot.meta.last_log_id != wire::read_position(position)
         {
             return Err(io::Error::other("the log position of the snapshot does not match the request"));
         }
+        self.compare_with_snapshot(vote.leader_id.voted_for, &mut snapshot.snapshot).await;
+        self.check_may_overwrite()?;
         let response = member.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
         Ok(Outcome::Finished(wire::write_vote(response.vote)))
     }

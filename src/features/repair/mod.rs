@@ -134,6 +134,7 @@ impl Repair {
     /// Begins a repair if the verdict shows that the fault is this member's.
     async fn act(&self, verdict: Verdict) {
         let faults = self.core.figures().faults();
+        let has_refused_snapshot = self.core.consensus.take_refused_snapshot();
         match verdict {
             Verdict::OtherPast if Past::of(&self.core).may_yield() => self.begin(OTHER_PAST.into(), true).await,
             _ if verdict == Verdict::OtherPast || self.core.members.has_diverged() => Box::pin(self.stay_out()).await,
@@ -143,6 +144,12 @@ impl Repair {
             Verdict::Outvoted(reason) => self.begin(reason, false).await,
             // A wrong checksum needs no vote.
             Verdict::Disputed(reason) if faults.damage().is_some() => self.begin(reason, false).await,
+            // The member cannot advance to an entry for which a majority has a digest.
+            Verdict::Disputed(_) | Verdict::Unknown
+                if has_refused_snapshot && let Some(reason) = faults.difference() =>
+            {
+                self.begin(reason, false).await;
+            }
             _ if faults.is_any() => self.resign().await,
             _ => {}
         }

@@ -65,7 +65,7 @@ pub(crate) fn describe_choices(name: &str) -> String {
         "If a volume is missing, mount it. To keep the data of the majority, run `revgate member del{member}` there, and \
          restart {name} with --rejoin. To keep the data of {name}, stop all members, move the data dirs of the others \
          away, and start {name} with --force-new-cluster; if its files are damaged, restore its member/snap/db on all \
-         members instead. See docs/damage.md#different-pasts."
+         members instead, with --skip-log-check. See docs/damage.md#different-pasts."
     )
 }
 
@@ -106,7 +106,8 @@ impl Past {
         // The log is read first, so that a write that is being applied shows in at least one place.
         let is_in_log = core.figures().revision() <= 1 && core.consensus.has_unapplied_writes();
         let (figures, revision) = (core.figures(), core.figures().revision());
-        let (_, keys) = figures.known_and_live_keys(&KeyRange::From(Bytes::new()));
+        // The record of a jump has an empty key, which does not count.
+        let (_, keys) = figures.known_and_live_keys(&KeyRange::From(Bytes::from_static(&[0])));
         // A read of a failed file can end the process. A file that has only lost its name is intact.
         let is_readable = !core.consensus.has_failed() || figures.file_absence().is_some();
         let stamp = is_readable.then(|| figures.stamps().of(revision)).flatten();

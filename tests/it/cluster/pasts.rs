@@ -6,11 +6,11 @@ use serde_json::json;
 
 use super::{
     damage::{BALANCE, bank, copy_dir, damage, data_file},
-    harness::{Cluster, WAIT_MAX, number},
+    harness::{Cluster, WAIT_MAX, number, try_call},
 };
 use crate::{
     files::revgate,
-    support::{binary, wait_until},
+    support::{Server, binary, wait_until},
 };
 
 const SHORT_LOG: &[&str] = &["--snapshot-count=100", "--snapshot-catchup-entries=10"];
@@ -135,7 +135,7 @@ fn a_data_dir_from_before_a_restore_does_not_take_over_the_restored_cluster() {
     fs::remove_dir_all(cluster.data_dir(2)).unwrap();
     fs::rename(&old, cluster.data_dir(2)).unwrap();
     cluster.spawn(2);
-    cluster.expect_conflict(2, &["m2 has 2 keys, revision", "m0 has 2 keys, revision 3, last change 20"]);
+    cluster.expect_conflict(2, &["m2 has 2 keys, revision", "m0 has 2 keys, revision", ", last change 20"]);
     cluster.keep_majority(2);
     assert_eq!([cluster.get(2, "acknowledged"), cluster.get(2, "discarded")], ["value", ""]);
 }
@@ -187,16 +187,100 @@ fn lost_writes_in_a_data_file_with_a_damaged_value_can_be_restored() {
     (0..3).for_each(|member| cluster.kill(member));
 
     let (file, unused) = (data_file(&cluster, 0), cluster.dir.path().join("unused"));
-    let (code, _, error) =
-        revgate(&["snapshot", "restore", file.to_str().unwrap(), "--data-dir", unused.to_str().unwrap()]);
+    let (code, _, error) = revgate(&[
+        "snapshot",
+        "restore",
+        file.to_str().unwrap(),
+        "--skip-log-check",
+        "--data-dir",
+        unused.to_str().unwrap(),
+    ]);
     assert!(code != 0 && error.contains("--skip-hash-check"), "{error}");
 
     let file = cluster.moved_data_dir(0).join("member/snap/db");
-    cluster.restore_all(&[file.to_str().unwrap(), "--skip-hash-check"]);
+    cluster.restore_all(&[file.to_str().unwrap(), "--skip-log-check", "--skip-hash-check"]);
     assert_eq!([cluster.get(1, "lost"), cluster.get(1, "new")], ["value", ""]);
     // The manual warns that the damaged value now counts as correct.
     assert_eq!(cluster.get(1, "account"), "jalance=1000");
     cluster.expect_three_equal_voters();
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_snapshot_does_not_overwrite_writes_that_its_history_lacks() {
+    let mut cluster = with_lost_writes(SHORT_LOG);
+    cluster.forget_entries_and_digests();
+    keeps_lost_writes_through_a_repair(cluster, "differs from that of the leader");
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_snapshot_without_a_history_does_not_overwrite_data_with_another_digest() {
+    let mut cluster = with_lost_writes(&[]);
+    cluster.forget_entries_and_history();
+    // A repair could begin before the leader sends its snapshot.
+    cluster.flags.push("--auto-repair=false".into());
+    cluster.spawn(0);
+    cluster.wait_for_output(0, "the follower keeps its files until its repair");
+    cluster.kill(0);
+    cluster.flags.pop();
+    keeps_lost_writes_through_a_repair(cluster, "differs from that of the");
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_member_that_is_only_behind_installs_a_snapshot() {
+    let mut cluster = bank(SHORT_LOG);
+    for forget in [Cluster::forget_entries_and_digests, Cluster::forget_entries_and_history] {
+        cluster.stop(0);
+        forget(&mut cluster);
+        cluster.start_all();
+        cluster.wait_for_output(0, "installed a snapshot");
+        cluster.expect_three_equal_voters();
+        assert!(!cluster.members[&0].output().contains("found damage"));
+    }
+}
+
+/// Ways in which the members 1 and 2 lose the entries that the stopped member 0 needs.
+impl Cluster {
+    /// Needs [`SHORT_LOG`].
+    fn forget_entries_and_digests(&mut self) {
+        (0..30).for_each(|_| _ = self.put(1, "new", "value"));
+        (1..3).for_each(|member| self.wait_for_file(member));
+        (1..3).for_each(|member| self.stop(member));
+        (1..3).for_each(|member| self.spawn(member));
+    }
+
+    fn forget_entries_and_history(&mut self) {
+        let first_segment = |member| self.data_dir(member).join("member/wal/0000000000000000-0000000000000000.wal");
+        wait_until("the purge", WAIT_MAX, || {
+            let revision = self.put(1, "new", &String::from_iter((0..60_000).map(|_| fastrand::alphanumeric())));
+            try_call(&mut self.client(1), "/v3/kv/compaction", &json!({"revision": revision}));
+            (1..3).all(|member| !first_segment(member).exists()).then_some(())
+        });
+    }
+}
+
+fn keeps_lost_writes_through_a_repair(mut cluster: Cluster, cause: &str) {
+    cluster.put(1, "new", "value");
+    cluster.spawn(0);
+    cluster.expect_repair(0, cause);
+    cluster.expect_three_equal_voters();
+    let mut dirs = fs::read_dir(cluster.data_dir(0)).unwrap().map(|entry| entry.unwrap().path());
+    let kept = dirs.find(|dir| dir.join("damage.txt").exists()).unwrap();
+    assert!(!kept.join("dispensable").exists());
+    let (file, copy) = (kept.join("snap/db"), cluster.dir.path().join("copy"));
+    let (code, _, error) = revgate(&[
+        "snapshot",
+        "restore",
+        file.to_str().unwrap(),
+        "--skip-log-check",
+        "--data-dir",
+        copy.to_str().unwrap(),
+    ]);
+    assert_eq!(code, 0, "{error}");
+    let reader = Server::start(&copy);
+    assert_eq!(reader.client().get("/kv/lost").unwrap().status, 200);
 }
 
 fn stays_out_and_becomes_the_cluster(mut cluster: Cluster) {
