@@ -48,12 +48,15 @@ pub(in crate::cli) enum RoleAction<const LAZY: bool = true> {
     Add { name: String },
     /// Delete a role.
     Del { name: String },
-    /// Allow a role to use a key, or a folder if the name ends in a slash. An empty name stands for all keys.
+    /// Allow a role to use a key, or a folder if the name ends in a slash.
     Grant {
         name: String,
         permission: Permission,
         #[arg(value_name = "KEY")]
         target: OsString,
+        /// Accept an empty name, which stands for all keys of the store.
+        #[arg(long)]
+        all_keys: bool,
     },
     /// Take the permission for a key or a folder from a role.
     Revoke {
@@ -143,7 +146,8 @@ pub(super) async fn run_role(client: &Client, action: RoleAction, is_json: bool)
         RoleAction::Del { name } => {
             client.change("/v3/auth/role/delete", &pb::AuthRoleDeleteRequest { role: name }).await?
         }
-        RoleAction::Grant { name, permission, target } => {
+        RoleAction::Grant { name, permission, target, all_keys } => {
+            Target::new(&target).check_named(all_keys)?;
             hint_at_folder(client, &Target::new(&target)).await;
             let (key, range_end) = Target::new(&target).range();
             let perm = Some(authpb::Permission { perm_type: permission as i32, key, range_end });

@@ -30,11 +30,16 @@ pub(super) struct EnvOptions<const LAZY: bool = true> {
     /// Do not warn if a later --env folder replaces a variable of an earlier one.
     #[arg(long, requires = "env")]
     env_override: bool,
+
+    /// Accept an empty name for --env, which stands for all keys of the store.
+    #[arg(long, requires = "env")]
+    all_keys: bool,
 }
 
 impl EnvOptions {
     /// Fails if a name is not that of a folder.
     pub(super) fn check(&self) -> Result<(), CommandError> {
+        self.env.iter().try_for_each(|name| Target::new(name).check_named(self.all_keys))?;
         let key = self.env.iter().map(|name| Target::new(name)).find(|target| !target.is_folder());
         key.map_or(Ok(()), |key| {
             Err(CommandError::Failed(format!(

@@ -43,6 +43,14 @@ impl Target {
         self.0.last().is_none_or(|last| *last == b'/')
     }
 
+    /// Fails for an empty name without `--all-keys`. An unset variable of a script must not select the whole store.
+    pub(in crate::cli) fn check_named(&self, all_keys: bool) -> Result<(), CommandError> {
+        if self.0.is_empty() && !all_keys {
+            return Err(CommandError::Failed("the name is empty. To select all keys, add --all-keys".into()));
+        }
+        Ok(())
+    }
+
     pub(in crate::cli) fn contains(&self, key: &[u8]) -> bool {
         if self.is_folder() { key.starts_with(&self.0) } else { key == self.0 }
     }

@@ -48,6 +48,10 @@ pub(super) struct SyncFlags<const LAZY: bool = true> {
     #[arg(long)]
     allow_empty: bool,
 
+    /// Accept an empty name, which stands for all keys of the store.
+    #[arg(long)]
+    all_keys: bool,
+
     /// Permissions of the files, as an octal number. The default is 644, less the bits of the umask.
     #[arg(long, value_name = "MODE", value_parser = parse_mode)]
     mode: Option<u32>,
@@ -76,6 +80,7 @@ pub(super) fn run(flags: &SyncFlags) -> ExitCode {
     let mode = flags.mode.unwrap_or_else(default_mode);
     client::run_handling_signals(&flags.client, async |client| {
         let (folder, runner) = (Target::new(&flags.folder), Runner::default());
+        folder.check_named(flags.all_keys)?;
         if !folder.is_folder() {
             let name = folder.quoted_as_folder();
             return Err(CommandError::Failed(format!("sync needs a folder, which ends in a slash: {name}")));

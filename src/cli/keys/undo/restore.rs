@@ -58,10 +58,7 @@ pub(super) struct RestoreFlags<const LAZY: bool = true> {
 impl RestoreFlags {
     /// Fails unless the command may run. `uses_stdin` is true if standard input is not free for an answer.
     pub(super) fn check(&self, target: &Target, uses_stdin: bool) -> Result<(), CommandError> {
-        if target.name().is_empty() && !self.all_keys {
-            // An unset variable of a script must not select the whole store.
-            return Err(CommandError::Failed("the name is empty. To select all keys, add --all-keys".into()));
-        }
+        target.check_named(self.all_keys)?;
         if self.yes || self.dry_run || (!uses_stdin && io::stdin().is_terminal()) {
             return Ok(());
         }
