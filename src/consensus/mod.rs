@@ -46,4 +46,5 @@ pub use self::{
 pub(crate) use self::{
     integrity::contradicts,
     network::transport::{CONTROL_BYTES_MAX, HintedResponse},
+    types::has_commands,
 };

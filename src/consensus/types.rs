@@ -321,6 +321,11 @@ pub(super) fn encode_entry(entry: &Entry) -> wal::LogEntry {
     wal::LogEntry { index, term, kind, data }
 }
 
+/// Returns false for the entries that change no data: those of a new leader and of a new membership.
+pub(crate) fn has_commands(entry: &wal::LogEntry) -> bool {
+    ![kind::BLANK, kind::MEMBERSHIP].contains(&entry.kind)
+}
+
 /// Decodes an entry that was read from the log.
 pub(super) fn decode_entry(entry: wal::LogEntry) -> io::Result<Entry> {
     let damaged =

@@ -13,6 +13,7 @@ use crate::{
     bolt::BoltError,
     consensus::ConsensusError,
     mvcc::MvccError,
+    shell,
     wal::WalError,
 };
 
@@ -113,7 +114,7 @@ pub enum ServerError {
     #[error(
         "the data dir {0} belongs to etcd: leave it unchanged, copy its data with revgate snapshot restore \
          {0}/member/snap/db --data-dir {0}.revgate, and start with that data dir",
-        path.display()
+        shell::quote(path)
     )]
     DataDirOfEtcd { path: PathBuf },
     /// etcd wrote the files, and may have other members.
@@ -221,7 +222,8 @@ pub(super) enum WalDirProblem {
         "the data dir {0} belongs to etcd, with its log in {1}: leave both unchanged, copy their data with revgate \
          snapshot restore {0}/member/snap/db --source-wal-dir {1} --data-dir {0}.revgate, and start with that data \
          dir and an empty --wal-dir",
-        data_dir.display(), wal_dir.display()
+        shell::quote(data_dir),
+        shell::quote(wal_dir)
     )]
     BothOfEtcd { data_dir: PathBuf, wal_dir: PathBuf },
 }
@@ -239,11 +241,12 @@ impl WalDirProblem {
 /// The log is damaged, but the data file is intact: a new member can start from the data file.
 #[derive(Debug, Error)]
 #[error(
-    "{damage}; {}{}; to continue with the data file, run: revgate snapshot restore {} --data-dir {}, and start with that data dir{}",
+    "{damage}; {}{}; to continue with the data file, run: revgate snapshot restore {} --data-dir {} \
+     --skip-log-check, and start with that data dir{}",
     if matches!(damage, WalError::Missing { .. }) { MISSING_LOG_ADVICE } else { "" },
     loss_text(*revision, *entry, *last_entry),
-    db_path.display(),
-    new_data_dir.display(),
+    shell::quote(db_path),
+    shell::quote(new_data_dir),
     if *has_wal_dir { " and an empty --wal-dir" } else { "" }
 )]
 pub struct DamagedLog {

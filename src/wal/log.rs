@@ -104,11 +104,15 @@ impl Wal {
     /// Returns the term and the index of the last entry of the log in `dir`, or `None` if it has no entry from
     /// `from_index` on. Changes no file.
     pub fn last_position(disk: &dyn Disk, dir: &Path, from_index: u64) -> Result<Option<(u64, u64)>, WalError> {
+        Ok(Wal::entries_from(disk, dir, from_index)?.last().map(|entry| (entry.term, entry.index)))
+    }
+
+    /// Returns the entries of the log in `dir` from `from_index` on. Changes no file.
+    pub(crate) fn entries_from(disk: &dyn Disk, dir: &Path, from_index: u64) -> Result<Vec<LogEntry>, WalError> {
         if !Wal::exists(disk, dir)? {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        let Replay { entries, .. } = replay(disk, dir, &segment::list(disk, dir)?, Wanted::all_from(from_index))?;
-        Ok(entries.back().map(|entry| (entry.term, entry.index)))
+        Ok(replay(disk, dir, &segment::list(disk, dir)?, Wanted::all_from(from_index))?.entries.into())
     }
 
     /// Returns the index of the last entry of the log in `dir`, even if it is purged. Skips the segments before

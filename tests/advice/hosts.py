@@ -43,7 +43,7 @@ def printed(pattern, message):
 
 
 def restore_command(message):
-    return printed(r"revgate snapshot restore \S+(?: --\S+ [^\s,]+)+", message)
+    return printed(r"revgate snapshot restore \S+(?: --\S+-dir [^\s,]+)+(?: --skip-log-check)?", message)
 
 
 def linked(message):
@@ -163,12 +163,13 @@ class Host(Member):
         self.put("later", LATEST["later"])
         return file
 
-    def restore(self, file, hosts, program="revgate"):
+    def restore(self, file, hosts, program="revgate", flags=()):
         """Moves the data dir away, and restores this member of a cluster of `hosts`."""
         if self.data_dir.exists():
             move_away(self.data_dir)
         cluster = (f"--initial-cluster={listing(hosts)}", f"--initial-advertise-peer-urls={self.peer_url}")
-        return run(program, "snapshot", "restore", file, f"--name={self.name}", f"--data-dir={self.data_dir}", *cluster)
+        member = (f"--name={self.name}", f"--data-dir={self.data_dir}")
+        return run(program, "snapshot", "restore", file, *member, *cluster, *flags)
 
     def continue_with_restored(self, message):
         """Runs the restore of a message, and takes over the directories that the message names."""

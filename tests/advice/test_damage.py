@@ -28,6 +28,28 @@ def test_a_single_member_continues_without_its_log(site, has_wal_dir, is_missing
     assert_one_store([host.continue_with_restored(host.refuses("to continue with the data file"))], LATEST)
 
 
+@pytest.mark.parametrize("choice", ["restore a snapshot of it", "stop it with SIGTERM", "add --skip-log-check"])
+def test_a_crashed_member_loses_writes_only_by_choice(site, choice):
+    [host] = site.kubeadm(1, flags={"--backend-batch-interval": "1h"})
+    host.stop()
+    host.start().put("later", LATEST["later"])
+    host.kill()
+    source, restored = host.data_dir, site.root / "restored"
+    command = ("revgate", "snapshot", "restore", f"--data-dir={restored}")
+    assert choice in run(*command, source, succeeds=False)
+    if choice == "add --skip-log-check":
+        command += ("--skip-log-check",)
+    else:
+        host.start().data()
+        if choice == "restore a snapshot of it":
+            source = site.root / "saved.db"
+            host.cli("revgate", "snapshot", "save", source)
+        host.stop()
+    run(*command, source)
+    host.data_dir = restored
+    assert_one_store([host.start()], SAVED if choice == "add --skip-log-check" else LATEST)
+
+
 def test_a_cluster_is_not_forced_from_a_damaged_member(site):
     hosts = site.kubeadm(3)
     damaged, intact, _ = hosts
@@ -103,6 +125,7 @@ def test_a_damaged_copy_is_read_apart_from_its_cluster(site):
     message = copy.refuses("only that member can ask for its repair")
     assert "A damaged data file needs `--skip-hash-check`" in linked(message)
     command = ("revgate", "snapshot", "restore", *printed(r"to read (\S+),", message), "--data-dir=read")
+    command += ("--skip-log-check",)
     run(*command, *printed(r"restore the damaged file with (\S+)", run(*command, succeeds=False)))
     copy.data_dir = site.root / "read"
     assert copy.start().data()["account"] == VALUE
@@ -135,7 +158,7 @@ def test_the_alarm_of_an_intact_single_member_is_disarmed(site):
 
 @on_one_and_three
 def test_deletes_and_a_compaction_end_a_full_quota(site, count):
-    hosts = site.static(count, flags={"--quota-backend-bytes": 1 << 20})
+    hosts = site.static(count, flags={"--quota-backend-bytes": 1 << 20, "--compact-before-full": "false"})
     first = hosts[0]
     first.fill_quota()
     assert "Delete keys that are not needed, and compact to a recent revision" in first.advice("quota_full")

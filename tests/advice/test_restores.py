@@ -24,10 +24,10 @@ from kit.launcher import Process
 on_one_and_three = pytest.mark.parametrize("count", [1, 3])
 
 
-def restore_all(hosts, file):
+def restore_all(hosts, file, *flags):
     stop(hosts)
     for host in hosts:
-        host.restore(file, hosts)
+        host.restore(file, hosts, flags=flags)
     start(hosts)
 
 
@@ -95,7 +95,7 @@ def test_a_restore_with_other_flags_than_the_start_is_repeated(site):
 def test_a_restored_member_needs_its_name(site):
     file, hosts = site.static(1)[0].save(), site.new(3)
     for host in hosts:
-        assert "next, restore the same file for the other members" in host.restore(file, hosts)
+        assert "restore the same file with the same options for the other members" in host.restore(file, hosts)
     first = hosts[0]
     first.flags["--name"], first.cluster = "other", f"other={first.peer_url}"
     assert "use the --name of that command" in first.refuses("a cluster of 3 members")
@@ -143,7 +143,7 @@ def test_a_store_without_further_revisions_is_restored(site, count):
     file, hosts = site.static(1)[0].save(), site.new(count)
     # revgate refuses such a bump.
     run("etcdutl", "snapshot", "restore", file, "--data-dir=bumped", f"--bump-revision={2**63 - 5}", "--mark-compacted")
-    restore_all(hosts, "bumped")
+    restore_all(hosts, "bumped", "--keep-revision")
     hosts[0].data()
     put = ("revgate", "put", "key", "value")
     error = until(lambda: re.search("exhausted.*", hosts[0].cli(*put, succeeds=None)), "a write is refused")

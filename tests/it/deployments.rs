@@ -72,7 +72,9 @@ fn a_store_in_the_default_place_stays_in_use() {
         assert!(server.output().contains("the store in ./revgate.data stays in use"), "{}", server.output());
     }
 
-    assert!(!has_key(&Launch::revgate(dir.path()).start(&["--data-dir", "other"]), "earlier"));
+    let other = Launch::revgate(dir.path()).start(&["--data-dir", "other"]);
+    assert!(!has_key(&other, "earlier"));
+    other.stop();
     let (code, _, error) = Launch::revgate(dir.path()).variables(&[("ETCD_DATA_DIR", "other")]).run(&[]);
     assert!(code == 2 && error.contains("both ./revgate.data and other hold a store"), "{error}");
 
@@ -95,15 +97,31 @@ fn a_setting_that_etcd_ignores_beside_a_file_leaves_no_store_behind() {
 }
 
 #[test]
-fn a_restore_from_a_killed_member_warns_about_the_writes_in_its_log() {
-    let dir = tempfile::tempdir().unwrap();
-    let revgate = Launch::revgate(dir.path());
-    let warnings = |target| revgate.run(&["snapshot", "restore", "revgate.data", "--data-dir", target]).2;
-    put(&revgate.start(&["--backend-batch-interval=1h"]), "only-in-the-log");
-    assert!(warnings("a").contains("the log has entries that the restored data lacks"));
-    let server = revgate.start(&[]);
-    server.stop();
-    assert_eq!(warnings("b"), "");
+fn a_restore_from_a_killed_member_loses_the_writes_in_its_log_only_by_choice() {
+    for wal_dir in ["revgate.data/member/wal", "separate"] {
+        let dir = tempfile::tempdir().unwrap();
+        let revgate = Launch::revgate(dir.path());
+        let restore = |flags: &[&str]| revgate.run(&[&["snapshot", "restore", "revgate.data"], flags].concat());
+        put(&revgate.start(&["--backend-batch-interval=1h", "--wal-dir", wal_dir]), "only-in-the-log");
+        let (code, _, error) = restore(&["--data-dir=refused"]);
+        assert!(code == 1 && error.contains("stop it with SIGTERM") && error.contains("--skip-log-check"), "{error}");
+        assert!(!dir.path().join("refused").exists());
+        assert_eq!(restore(&["--data-dir=lossy", "--skip-log-check"]).0, 0);
+        assert!(!has_key(&revgate.start(&["--data-dir=lossy"]), "only-in-the-log"));
+
+        revgate.start(&["--wal-dir", wal_dir]).stop();
+        let (code, _, error) = restore(&["--data-dir=complete"]);
+        assert_eq!((code, &*error), (0, ""));
+        assert!(has_key(&revgate.start(&["--data-dir=complete"]), "only-in-the-log"));
+
+        // Only a separate log can be on a volume that is not mounted.
+        fs::rename(dir.path().join(wal_dir), dir.path().join("away")).unwrap();
+        let (code, _, error) = restore(&["--data-dir=without-log"]);
+        assert_eq!(
+            (code, error.contains("mount its volume")),
+            if wal_dir == "separate" { (1, true) } else { (0, false) }
+        );
+    }
 }
 
 #[test]

@@ -42,7 +42,7 @@ pub(in crate::cli) struct RestoreFlags<const LAZY: bool = true> {
     #[arg(long)]
     skip_hash_check: bool,
 
-    /// Restore a data file of etcd even if its log is missing or has later writes. These writes are lost.
+    /// Restore a data file even if its log is missing, is damaged, or has later writes. These writes are lost.
     #[arg(long)]
     skip_log_check: bool,
 }

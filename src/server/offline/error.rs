@@ -10,6 +10,9 @@ use crate::{bolt::BoltError, features::backup::BackupError, mvcc::MvccError, wal
 const ETCD_ADVICE: &str = "start etcd with its files, and restore a snapshot of it (revgate snapshot save), or stop it \
     with SIGTERM and try again; to accept the loss of its last writes, add --skip-log-check";
 
+/// Last resort for a data file of revgate that may lack writes.
+const SKIP_ADVICE: &str = "to accept the loss of its last writes, add --skip-log-check";
+
 /// An error of an offline tool.
 #[derive(Debug, Error)]
 pub(crate) enum OfflineError {
@@ -93,6 +96,24 @@ pub(crate) enum OfflineError {
     /// The log that belongs to a data file of etcd cannot be read.
     #[error("cannot compare {} with the log of etcd: {source}; {ETCD_ADVICE}", path.display())]
     EtcdLogUnreadable { path: PathBuf, source: WalError },
+    /// The log of revgate has writes that its data file lacks.
+    #[error(
+        "{} lacks the writes of {entries} entries that are only in the log in {}, as after a crash: start the member, \
+         and restore a snapshot of it (revgate snapshot save), or stop it with SIGTERM and try again; a member of a \
+         cluster needs its quorum for that, see docs/membership.md#force-a-new-cluster; {SKIP_ADVICE}",
+        path.display(), dir.display()
+    )]
+    OwnLogAhead { path: PathBuf, dir: PathBuf, entries: usize },
+    /// The separate log that belongs to a data file of revgate is not in its place.
+    #[error(
+        "{} may lack writes that are only in its log, and {} no longer contains that log: mount its volume, or bring \
+         the log back; {SKIP_ADVICE}",
+        path.display(), dir.display()
+    )]
+    OwnLogMissing { path: PathBuf, dir: PathBuf },
+    /// The log that belongs to a data file of revgate cannot be read.
+    #[error("cannot compare {} with its log: {source}; {SKIP_ADVICE}", path.display())]
+    OwnLogUnreadable { path: PathBuf, source: WalError },
     /// A restore failed and left an incomplete data dir.
     #[error("{source}; remove the incomplete files in {} before you try again", unfinished.display())]
     Unfinished { unfinished: PathBuf, source: Box<OfflineError> },

@@ -1,4 +1,4 @@
-//! Makes sure that a restore from a data file of etcd loses no write that is only in etcd's log.
+//! Makes sure that a restore from a data file of etcd or revgate loses no write that is only in its log.
 //!
 //! A snapshot needs no such check. A copy of the data file outside of its directory has no log to compare it with,
 //! unless the caller names one.
@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::{error::OfflineError, input_file::InputFile};
 use crate::{
+    consensus::has_commands,
     disk::Disk,
     mvcc,
     server::{
@@ -46,20 +47,33 @@ pub(super) fn check_log(disk: &dyn Disk, input: &InputFile, wal_dir: Option<&Pat
     }
 }
 
-/// Warns if the input is a data file of revgate whose log has later entries. The restore continues, because it is also
-/// the way out of a damaged log.
-pub(super) fn warn_about_own_log(disk: &dyn Disk, input: &InputFile) -> Result<(), OfflineError> {
+/// Fails if the input is a data file of revgate whose log may have later writes.
+pub(super) fn check_own_log(disk: &dyn Disk, input: &InputFile) -> Result<(), OfflineError> {
     let Some(member_dir) = member_dir(input.path()) else { return Ok(()) };
-    let link = Link::to_log(disk, &member_dir).ok().flatten();
-    let dir = link.map_or_else(|| member_dir.join(WAL_DIR), |link| link.path);
+    let (path, inside) = (input.path().to_owned(), member_dir.join(WAL_DIR));
+    let has_log = |dir: &Path| Wal::exists(disk, dir).unwrap_or(true);
+    let failed = |source| OfflineError::Io { path: member_dir.clone(), action: "read", source };
+    // As at a start, a log in the data dir comes first.
+    let dir = match Link::to_log(disk, &member_dir).map_err(failed)? {
+        Some(link) if !has_log(&inside) => {
+            let is_linked =
+                Link::to_data(disk, &link.path).is_ok_and(|back| back.is_none_or(|back| back.id == link.id));
+            if !is_linked || !has_log(&link.path) {
+                return Err(OfflineError::OwnLogMissing { path, dir: link.path });
+            }
+            link.path
+        }
+        _ => inside,
+    };
     let applied = mvcc::stored_position(&input.tx)?.index;
-    if let Ok(Some((_, last))) = Wal::last_position(disk, &dir, applied.saturating_add(1)) {
-        tracing::warn!(
-            entries = last.saturating_sub(applied),
-            "the log has entries that the restored data lacks: to keep their writes, start and stop the member first"
-        );
+    match Wal::entries_from(disk, &dir, applied.saturating_add(1)) {
+        Ok(later) => match later.iter().filter(|entry| has_commands(entry)).count() {
+            0 => Ok(()),
+            entries => Err(OfflineError::OwnLogAhead { path, dir, entries }),
+        },
+        Err(_) if Wal::last_entry(disk, &dir).is_some_and(|last| last <= applied) => Ok(()),
+        Err(source) => Err(OfflineError::OwnLogUnreadable { path, source }),
     }
-    Ok(())
 }
 
 /// Returns the directory `member` that contains a data file, if the path has this form.

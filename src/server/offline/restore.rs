@@ -59,7 +59,7 @@ pub(crate) struct RestoreOptions {
     pub(crate) jump: JumpPlan,
     /// True to skip the check of the hash, or of the structure if the file has no hash.
     pub(crate) skip_hash_check: bool,
-    /// True to restore a data file of etcd without comparing it with etcd's log.
+    /// True to restore a data file without comparing it with its log.
     pub(crate) skip_log_check: bool,
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn restore_file(
     let matches_log =
         !options.skip_log_check && etcd_source::check_log(&**disk, &input, options.source_wal_dir.as_deref())?;
     if !matches_log && !options.skip_log_check {
-        etcd_source::warn_about_own_log(&**disk, &input)?;
+        etcd_source::check_own_log(&**disk, &input)?;
     }
     mvcc::check_jump(&input.tx, options.jump)?;
     if !options.skip_hash_check {

@@ -152,7 +152,10 @@ fn the_log_of_other_data_is_refused() {
     }
     let (dirs, other) = (Dirs::used(), Dirs::used());
     let (empty, restored) = (dirs.path("empty"), dirs.path("restored"));
-    assert_eq!(revgate(&["snapshot", "restore", text(&dirs.data), "--data-dir", text(&restored)]).0, 0);
+    assert_eq!(
+        revgate(&["snapshot", "restore", text(&dirs.data), "--skip-log-check", "--data-dir", text(&restored)]).0,
+        0
+    );
     // All these members have the same ids.
     for data_dir in [&other.data, &empty, &restored] {
         assert_refused(data_dir, Some(&dirs.wal), "does not belong to the data in");
