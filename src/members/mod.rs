@@ -115,6 +115,7 @@ pub struct Members {
     /// For each learner that has not started yet, the name of the member that it replaces.
     former_names: RwLock<BTreeMap<u64, String>>,
     may_be_copy: AtomicBool,
+    has_refused_cluster: AtomicBool,
     has_peers: SetOnce<()>,
     is_local_removed: SetOnce<()>,
 }
@@ -138,6 +139,7 @@ impl Members {
             appended_urls: RwLock::default(),
             former_names: RwLock::default(),
             may_be_copy: false.into(),
+            has_refused_cluster: false.into(),
             has_peers: SetOnce::new(),
             is_local_removed: SetOnce::new(),
         };
@@ -271,6 +273,15 @@ impl Members {
 
     pub(crate) fn set_may_be_copy(&self, may_be_copy: bool) {
         self.may_be_copy.store(may_be_copy, Ordering::Relaxed);
+    }
+
+    /// Returns true if this process has refused a call from a cluster that has already formed.
+    pub(crate) fn has_refused_cluster(&self) -> bool {
+        self.has_refused_cluster.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_refused_cluster(&self) {
+        self.has_refused_cluster.store(true, Ordering::Relaxed);
     }
 
     /// Adds or replaces a member. Returns the change to store.

@@ -8,7 +8,7 @@ use std::{mem, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    data_dir,
+    data_dir, empty_store,
     engine::Engine,
     error::ServerError,
     host::Host,
@@ -90,6 +90,7 @@ impl Lifecycle {
             self.used.peers.first_start = FirstStart::Join;
         }
         self.await_data_file().await;
+        Box::pin(empty_store::wait_if_listed_elsewhere(&*self.site.host, &self.used)).await;
         Ok(())
     }
 

@@ -23,6 +23,27 @@ def test_a_member_starts_without_its_data(site, volume_returns):
     assert_one_store(hosts, SAVED)
 
 
+@pytest.mark.parametrize("volume_returns", [True, False])
+def test_a_member_that_lists_only_itself_creates_no_second_cluster(site, volume_returns):
+    hosts = site.kubeadm(3)
+    first = hosts[0]
+    first.stop()
+    hosts[1].save()
+    volume = move_away(first.data_dir)
+    # The member listens for five of its own intervals, which a busy machine must not exceed.
+    usual = dict(first.flags)
+    first.flags |= {"--heartbeat-interval": 500, "--election-timeout": 2500}
+    message = first.start().says("a running cluster lists its peer URL")
+    assert not first.data_dir.exists()
+    if volume_returns:
+        volume.rename(first.data_dir)
+    else:
+        first.stop()
+        first.flags = usual
+        first.start_as_told(message.partition("If the data is lost")[2], hosts)
+    assert_one_store(hosts, LATEST)
+
+
 def test_a_removed_member_rejoins(site):
     hosts = site.kubeadm(3, [REVGATE, "serve"])
     first = hosts[0]

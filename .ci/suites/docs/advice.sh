@@ -10,5 +10,5 @@ end_of_setup
 
 export REVGATE ETCD PATH="$TOOL_DIR/bin:$PATH" PORT=0
 # The tests mostly wait for elections.
-run_pytest 63 tests/advice --numprocesses 3 --basetemp "$WORK/tests" --tb short
+run_pytest 68 tests/advice --numprocesses 3 --basetemp "$WORK/tests" --tb short
 finish

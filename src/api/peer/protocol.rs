@@ -97,6 +97,10 @@ pub(super) fn check_envelope(envelope: Envelope, members: &Members) -> Result<u6
         members.note_lineage_of(from, Lineage { id, index });
         return Ok(from);
     };
+    // A member has no lineage at its first start.
+    if id != 0 {
+        members.note_refused_cluster();
+    }
     Err(Status::failed_precondition(problem))
 }
 
