@@ -15,6 +15,9 @@ use crate::{
 /// Key of the lineage in the bucket `cluster`.
 pub(super) const LINEAGE: &[u8] = b"revgateLineage";
 
+/// Header in which `GET /revision` shows the random number.
+pub(crate) const LINEAGE_HEADER: &str = "revgate-lineage";
+
 /// The past to which the data of a member belongs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lineage {

@@ -38,7 +38,7 @@ pub use self::{
 pub(crate) use self::{
     following::{FollowState, Following, VerifiedHash},
     levels::Feature,
-    lineage::Lineage,
+    lineage::{LINEAGE_HEADER, Lineage},
 };
 
 /// A member as the `members` bucket stores it (JSON with etcd's field names: id, peerURLs, isLearner, name,

@@ -1,7 +1,7 @@
 //! Reads at a time: the parameter `at`, and `GET /revision`.
 
 use axum::response::Response;
-use hyper::{Method, StatusCode};
+use hyper::{Method, StatusCode, header::HeaderName};
 use serde::Serialize;
 
 use super::{
@@ -11,6 +11,7 @@ use super::{
 use crate::{
     error::ApiError,
     input::{format_time, parse_time},
+    members::LINEAGE_HEADER,
 };
 
 /// Path that converts a time to a revision.
@@ -40,7 +41,12 @@ pub(super) async fn show(mut context: Context<'_>) -> Result<Response, Failure> 
     let doubt = at.map(|millis| kv.doubt_at(millis, revision)).unwrap_or_default();
     let (precision_seconds, clock_jump) =
         (Some(doubt.secs).filter(|secs| *secs > 0), doubt.jump.map(|times| times.map(format_time)));
-    context.json(StatusCode::OK, &Resolved { revision, time, precision_seconds, clock_jump }, kv.revision())
+    let resolved = Resolved { revision, time, precision_seconds, clock_jump };
+    let mut response = context.json(StatusCode::OK, &resolved, kv.revision())?;
+    response
+        .headers_mut()
+        .extend(kv.lineage().map(|lineage| (HeaderName::from_static(LINEAGE_HEADER), lineage.into())));
+    Ok(response)
 }
 
 /// Takes the parameter with this name, which contains a revision of at least `min`, or else the parameter `at`.

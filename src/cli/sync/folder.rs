@@ -14,6 +14,7 @@ use crate::{
         },
         keys::{Pages, Target},
     },
+    members::LINEAGE_HEADER,
     proto::etcdserverpb::RangeRequest,
 };
 
@@ -22,6 +23,7 @@ use crate::{
 pub(super) struct Folder {
     pub(super) keys: Keys,
     pub(super) cluster_id: u64,
+    lineage: Option<u64>,
     pub(super) revision: i64,
     /// Revision at which the oldest key of the last read was created.
     created_revision: i64,
@@ -44,12 +46,14 @@ impl Folder {
     }
 
     pub(super) fn origin(&self) -> Origin {
-        Origin { cluster_id: Some(self.cluster_id), revision: self.revision, is_lost: false }
+        Origin { cluster_id: Some(self.cluster_id), lineage: self.lineage, revision: self.revision, is_lost: false }
     }
 
     /// Returns true if the folder had a key at the revision of `origin`. After a restore, equal files need a new one.
     pub(super) fn confirms(&self, origin: Origin) -> bool {
-        origin.may_precede(self.cluster_id, self.revision) && self.created_revision <= origin.revision
+        origin.may_precede(self.cluster_id, self.revision)
+            && origin.lineage == self.lineage
+            && self.created_revision <= origin.revision
     }
 }
 
@@ -100,13 +104,23 @@ impl Reader<'_> {
     }
 
     async fn read_keys(&self) -> Result<Folder, ClientError> {
+        let lineage = self.repeat(async || self.read_lineage().await).await?;
         let (mut pages, mut keys, mut created) = (Pages::new(self.client, self.target, 0, false), Keys::new(), None);
         while let Some(entries) = self.repeat(async || pages.next().await).await? {
             created = entries.iter().map(|entry| entry.create_revision).chain(created).min();
             keys.extend(entries.into_iter().map(|entry| (entry.key, entry.value)));
         }
         let (cluster_id, revision) = (pages.cluster_id(), pages.revision());
-        Ok(Folder { keys, cluster_id, revision, created_revision: created.unwrap_or(0), is_missing: false })
+        Ok(Folder { keys, cluster_id, lineage, revision, created_revision: created.unwrap_or(0), is_missing: false })
+    }
+
+    async fn read_lineage(&self) -> Result<Option<u64>, ClientError> {
+        match self.client.open_get("/revision?stale").await {
+            Ok(response) => Ok(response.headers().get(LINEAGE_HEADER).and_then(|id| id.to_str().ok()?.parse().ok())),
+            // The path is unknown to etcd, and can be turned off.
+            Err(ClientError::Refused { status: 400..500, .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns true if a store whose folder is empty has once had the keys of the files.
@@ -117,8 +131,10 @@ impl Reader<'_> {
         let past = RangeRequest { revision: origin.revision, count_only: true, ..self.target.request() };
         match self.repeat(async || self.client.range(&past).await).await {
             Ok(response) => Ok(response.count > 0),
-            // After a compaction, only the ID, the revision and the jumps remain of a history.
-            Err(error) if error.is_compacted() => self.repeat(async || self.is_compacted(origin.revision).await).await,
+            // After a compaction, only the ID, the lineage, the revision and the jumps remain of a history.
+            Err(error) if error.is_compacted() && origin.lineage.is_none_or(|own| Some(own) == folder.lineage) => {
+                self.repeat(async || self.is_compacted(origin.revision).await).await
+            }
             Err(error) if error.has_lost_revision() => Ok(false),
             Err(error) => Err(error),
         }

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Origin {
     /// `None` for the files of an earlier release.
     pub(super) cluster_id: Option<u64>,
+    /// Tells apart stores with the same cluster ID. `None` for etcd and for earlier releases.
+    pub(super) lineage: Option<u64>,
     /// A revision at which the folder had the keys of the files.
     pub(super) revision: i64,
     /// True if a store with another history has lacked the folder since. That store can reach any revision later.

@@ -25,6 +25,11 @@ impl KvService {
         self.core.figures().stamps()
     }
 
+    /// Returns the number that tells this history from that of any other store, once the cluster has one.
+    pub(crate) fn lineage(&self) -> Option<u64> {
+        Some(self.core.members.lineage().id).filter(|id| *id != 0)
+    }
+
     /// Returns the limits of `revision` as the state at a time.
     pub(crate) fn doubt_at(&self, millis: u64, revision: i64) -> Doubt {
         let next_millis = self.stamps().of(self.core.figures().next_change(revision)).map_or(0, |stamp| stamp.millis);

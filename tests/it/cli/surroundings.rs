@@ -112,7 +112,8 @@ fn sync_reads_the_folder_again_after_a_gap() {
     let folder = |value| json!({"header": header, "kvs": [{"key": base64("a/x"), "value": base64(value)}]});
     let compacted = json!({"result": {"header": header, "canceled": true, "compact_revision": 8}});
     let created = json!({"result": {"header": header, "created": true}});
-    let responses = [folder("old"), compacted, created, json!({}), folder("new")];
+    // Each read of the folder begins with a request for the lineage.
+    let responses = [json!({}), folder("old"), compacted, created, json!({}), json!({}), folder("new")];
     let member = Mock::start(responses.map(|body| (200, body.to_string())).into());
     let (_sync, log) = follow(&server, dir.path(), &["--endpoint", &member.url]);
     wait_for_files(&dir.path().join("files"), &["x=new"]);

@@ -131,29 +131,60 @@ fn a_time_before_the_jump_selects_the_restored_state() {
     assert_eq!(restored.client().get(&path).unwrap().text(), "saved");
 }
 
+/// Runs `sync` once. Returns true if it succeeds, and true if the file of the key `x` exists afterwards.
+fn sync(server: &Server, dir: &Path, folder: &str) -> (bool, bool) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_revgate"));
+    command.current_dir(dir).args(["sync", folder, folder, "--once", &endpoint(server)]);
+    (command.output().unwrap().status.success(), dir.join(folder).join("x").exists())
+}
+
+fn delete_and_compact(server: &Server, key: &str, compacts: bool) {
+    let deleted = server.client().call("/v3/kv/deleterange", &json!({"key": base64(key)}));
+    if compacts {
+        server.client().call("/v3/kv/compaction", &json!({"revision": deleted["header"]["revision"]}));
+    }
+}
+
 #[test]
 fn sync_takes_no_jump_as_proof_of_a_deletion() {
-    let bump = ["--bump-revision=1000", "--mark-compacted"];
-    for (options, compacts) in [(&[][..], false), (&[], true), (&bump, false)] {
-        let dir = tempfile::tempdir().unwrap();
-        let sync = |server: &Server, folder: &str| {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_revgate"));
-            command.current_dir(dir.path()).args(["sync", folder, folder, "--once", &endpoint(server)]);
-            (command.output().unwrap().status.success(), dir.path().join(folder).join("x").exists())
-        };
-        let server = Server::start(&dir.path().join("original"));
+    for (is_forced, compacts) in [(false, false), (false, true), (true, false), (true, true)] {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let server = Server::start(&dir.join("original"));
         put(&mut server.client(), "a/x", "saved");
-        assert_eq!(sync(&server, "a/"), (true, true));
-        run(&["snapshot", "save", dir.path().join("backup").to_str().unwrap(), &endpoint(&server)]);
+        assert_eq!(sync(&server, dir, "a/"), (true, true));
+        run(&["snapshot", "save", dir.join("backup").to_str().unwrap(), &endpoint(&server)]);
+        server.stop();
+        assert!(Command::new("cp").args(["-a", "original", "copy"]).current_dir(dir).status().unwrap().success());
+        let server = Server::start(&dir.join("original"));
         put(&mut server.client(), "b/x", "lost");
-        assert_eq!(sync(&server, "b/"), (true, true));
+        assert_eq!(sync(&server, dir, "b/"), (true, true));
 
-        let restored = restore(dir.path(), "restored", options);
-        let deleted = restored.client().call("/v3/kv/deleterange", &json!({"key": base64("a/x")}));
-        if compacts {
-            restored.client().call("/v3/kv/compaction", &json!({"revision": deleted["header"]["revision"]}));
+        let jumped = match is_forced {
+            true => Server::start_with(&dir.join("copy"), &["--force-new-cluster"]),
+            false => restore(dir, "restored", &[]),
+        };
+        delete_and_compact(&jumped, "a/x", compacts);
+        assert_eq!(sync(&jumped, dir, "b/"), (false, true), "{is_forced} {compacts}");
+        // Without its history, a restored store cannot show that it descends from the original.
+        let is_proven = is_forced || !compacts;
+        assert_eq!(sync(&jumped, dir, "a/"), (is_proven, !is_proven), "{is_forced} {compacts}");
+    }
+}
+
+#[test]
+fn sync_takes_a_compaction_as_proof_only_from_its_own_store() {
+    for is_own in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut server = Server::start(&dir.path().join("data"));
+        put(&mut server.client(), "a/x", "value");
+        assert_eq!(sync(&server, dir.path(), "a/"), (true, true));
+        if !is_own {
+            server = Server::start(&dir.path().join("empty"));
         }
-        assert_eq!([sync(&restored, "a/"), sync(&restored, "b/")], [(true, false), (false, true)], "{options:?}");
+        (0..3).for_each(|_| _ = put(&mut server.client(), "other", "value"));
+        delete_and_compact(&server, "a/x", true);
+        assert_eq!(sync(&server, dir.path(), "a/"), (is_own, !is_own));
     }
 }
 
