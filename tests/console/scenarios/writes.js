@@ -257,6 +257,21 @@ scenario("a restore uses the old lease unless it has ended", {}, async ({ member
   assert.deepEqual(await Promise.all(keys.map(key => leaseOf(member, key))), [undefined, "1", "3", undefined]);
 });
 
+scenario("a restore deletes no key of a lock or of a running program", {}, async ({ member, open }) => {
+  await member.call("lease/grant", { ID: LEASE, TTL: 3600 });
+  const revision = await member.put("old", "value");
+  await member.put("registered", "", LEASE);
+  for (const key of ["state/0", "list/0", "list/1"]) await member.put(key, "");
+  const tab = await open("keys/");
+  await tab.menu("Restore…");
+  await tab.fill("Revision", String(revision));
+  await tab.click("Preview");
+  await tab.sees("2 deleted", "2 skipped (in use)");
+  await tab.click("Restore");
+  await tab.sees("Changed 2 keys");
+  assert.equal(await leaseOf(member, "registered"), LEASE);
+});
+
 scenario("an upload keeps the current lease", {}, async ({ member, open }) => {
   await member.call("lease/grant", { ID: LEASE, TTL: 3600 });
   await member.put("key", "old", LEASE);

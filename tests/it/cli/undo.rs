@@ -216,18 +216,16 @@ fn a_revert_in_several_transactions_ends_no_lease_that_it_needs() {
 }
 
 #[test]
-fn a_revert_neither_releases_nor_acquires_a_lock() {
+fn a_revert_releases_no_lock_and_restores_all_data() {
     if is_omitted() {
         return;
     }
     let (_dir, server) = server();
     let send = |method, path: &str, body: &str| server.client().request(method, path, body.as_bytes()).unwrap();
-    for name in ["passed", "released"] {
-        send("PUT", &format!("/lock/app/{name}"), "anna");
-    }
-    for name in ["passed", "released"] {
-        send("DELETE", &format!("/lock/app/{name}"), "anna");
-    }
+    send("PUT", "/lock/app/passed", "anna");
+    text(&server, "put app/shards/0 data");
+    send("DELETE", "/lock/app/passed", "anna");
+    text(&server, "del app/shards/0");
     let names = ["expiring?ttl=600", "lasting", "passed"];
     for name in names {
         assert_eq!(send("PUT", &format!("/lock/app/{name}"), "ben").status, 200);
@@ -236,13 +234,13 @@ fn a_revert_neither_releases_nor_acquires_a_lock() {
         text(&server, &format!("put app/{key} data"));
     }
     let plan = text(&server, "revert app/ --revision 3 --yes");
-    assert!(plan.contains("2 to delete, 4 to skip") && plan.matches("(it belongs to a lock)").count() == 4, "{plan}");
+    assert!(plan.contains("2 to delete, 3 to skip") && plan.matches("(it belongs to a lock)").count() == 3, "{plan}");
     for name in names {
         assert_eq!(send("PUT", &format!("/lock/app/{name}"), "cleo").text(), "ben");
     }
-    assert_eq!(send("GET", "/lock/app/released", "").status, 404);
+    assert_eq!(send("GET", "/kv/app/shards/0", "").text(), "data");
     text(&server, "revert app/ --revision 3 --yes --include-live-keys");
-    assert_eq!(contents(&server), "app/passed/0=anna app/released/0=anna");
+    assert_eq!(contents(&server), "app/passed/0=anna app/shards/0=data");
 }
 
 #[test]

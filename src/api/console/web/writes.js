@@ -20,6 +20,7 @@ export const STALE_PREVIEW = "Another client has changed a key since the preview
 /** Groups of an undo's preview, for keys that have changed again since the write that it undoes. */
 const OVERWRITTEN = "overwritten (changed since)";
 const KEPT = "skipped (changed since)";
+const IN_USE = "skipped (in use)";
 
 /** Returns the first steps that fit into one transaction. @param {Step[]} steps */
 function firstBatch(steps) {
@@ -140,6 +141,15 @@ async function stepsTo(folder, wanted) {
 	return [...steps.values()];
 }
 
+/** Keeps the keys of running programs and of locks, which would otherwise get a second holder. @param {Step[]} steps */
+function spareLiveKeys(steps) {
+	const keys = new Set(steps.map(({ key }) => key));
+	/** @param {Bytes} key */
+	const isLastingLock = key => key.endsWith("/0") && !keys.has(key.replace(/0$/, "1"));
+	return steps.map(step =>
+		step.from && !step.to && (step.from.lease || isLastingLock(step.key)) ? { ...step, conflict: IN_USE } : step);
+}
+
 /** An undo passes `select`, which picks the steps for the keys that the user has written. @type {RestoreFolder} */
 async function restoreFolder(folder, { revision, at }, select) {
 	const steps = await stepsTo(folder, await readFolder(folder, revision));
@@ -148,7 +158,7 @@ async function restoreFolder(folder, { revision, at }, select) {
 	const [verb, subject] = select
 		? ["Undo your changes", `in ${name} after revision ${number(revision)}`]
 		: ["Restore", `${name} to revision ${number(revision)}${time && ` (${time})`}`];
-	await preview(verb, subject, select?.(steps) ?? steps, undoFolder(folder));
+	await preview(verb, subject, (select ?? spareLiveKeys)(steps), undoFolder(folder));
 }
 
 /** @type {(folder: Bytes) => Undo} */

@@ -225,8 +225,13 @@ impl Planner<'_> {
             return Ok(None);
         }
         let now = Source::Revision(self.comparison.revision());
+        let is_file = matches!(self.goal.source, Source::File(_));
+        // `NAME/0` may be the only item of a list. It is restored or imported, unless that replaces another such key.
+        let may_be_data = |entry: &KeyValue| matches!(locks::proof(entry), Some(LockProof::Missing(_)));
+        let is_replaced = !is_file && source.is_some_and(may_be_data);
+        let current = current.filter(|entry| !may_be_data(entry) || source.is_none() || is_replaced);
         // The lock of an ended lease is no longer in use, and has its own option.
-        let source = source.filter(|_| !step.has_ended_lease);
+        let source = source.filter(|entry| !(step.has_ended_lease || is_file || may_be_data(entry)));
         for (entry, state) in [(current, now), (source, self.goal.source)] {
             if let Some(entry) = entry
                 && self.is_lock(entry, state).await?
@@ -242,10 +247,7 @@ impl Planner<'_> {
         let revision = match (state, proof) {
             (_, LockProof::Complete) => return Ok(true),
             (Source::Revision(revision), _) => revision,
-            (Source::Backup(_, entries) | Source::File(entries), LockProof::Missing(other)) => {
-                return Ok(entries.binary_search_by(|entry| entry.key[..].cmp(&other)).is_err());
-            }
-            (_, LockProof::FirstLease(_)) => return Ok(false),
+            (Source::Backup(..) | Source::File(_), _) => return Ok(false),
         };
         let version = (entry.key.clone(), entry.mod_revision);
         if let Some(is_lock) = self.locks.get(&version) {
