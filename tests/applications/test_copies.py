@@ -102,8 +102,8 @@ def test_snapshot_in_etcd_and_revgate(member, tmp_path):
 
     revision = until(save, "a snapshot has the brief keys")
     etcd, revgate = member("etcd", os.environ["ETCD"]), member("revgate", REVGATE, "serve")
-    for copy, tool in ((etcd, os.environ["ETCDUTL"]), (revgate, REVGATE)):
-        run(tool, "snapshot", "restore", path, *copy.identity())
+    for copy, tool, flags in ((etcd, os.environ["ETCDUTL"], []), (revgate, REVGATE, ["--keep-revision"])):
+        run(tool, "snapshot", "restore", path, *flags, *copy.identity())
         copy.run()
     wait_for_level([revgate], 9)
     for copy in (etcd, revgate):

@@ -128,11 +128,9 @@ class Campaign:
 
     def check_restore(self, number: int, is_complete: bool, *flags: object) -> None:
         with self.backup.restored(self.work / "restored", *flags) as member:
-            start = number
             if "--keep-revision" not in flags:
-                start = int(member.call("maintenance/hashkv")["compact_revision"])
-                assert start >= self.last + REVISION_JUMP_MIN, f"the history is compacted only up to {start}"
-            facts, pairs, current = member.facts(), member.pairs(start), member.pairs()
+                assert member.revision() >= self.last + REVISION_JUMP_MIN, f"the revision is only {member.revision()}"
+            facts, pairs, current = member.facts(), member.pairs(number), member.pairs()
             # On a slow machine, restored leases expire before they are listed.
             facts |= {("lease", pair.lease) for key, pair in pairs.items() if key not in current}
         differences = self.model.differences(number, pairs, facts, is_complete)

@@ -81,6 +81,8 @@ interface Watch {
   until?: number;
   /** Last revision that was skipped because of a compaction. */
   compacted?: number;
+  /** Last revision before the jump of a restore, if the watch had to begin at its end. */
+  jumpedFrom?: number;
   /** True if the connection was closed because events arrived too fast. */
   isFlooded?: boolean;
   /** True from the failure of a connection until the member confirms the next one. */
@@ -204,6 +206,8 @@ interface Feed {
   since: number;
   /** Last revision that the list lacks because of a compaction, or 0. */
   compacted: number;
+  /** Last revision before the jump of a restore at which the list begins, or 0. */
+  jumpedFrom: number;
   /** Revision of the store when the view was opened. */
   openedAt: number;
   /** The rows on the screen, newest first. */
@@ -274,6 +278,7 @@ interface WatchResponse {
   fragment?: boolean;
   created?: boolean;
   canceled?: boolean;
+  cancel_reason?: string;
   compact_revision?: string;
 }
 

@@ -8,7 +8,7 @@ from processes import shell, until
 
 REVGATE = os.environ["REVGATE"]
 SERVERS = {"etcd": [os.environ["ETCD_BINARY"]], "revgate": [REVGATE, "serve"]}
-RESTORE_TOOLS = {"etcd": "etcdutl", "revgate": REVGATE}
+RESTORE_TOOLS = {"etcd": "etcdutl snapshot restore", "revgate": f"{REVGATE} snapshot restore --keep-revision"}
 FLAGS = "--cert-file=store.crt --key-file=store.key --trusted-ca-file=ca.crt --client-cert-auth --watch-progress-notify-interval=5s"
 
 
@@ -38,7 +38,7 @@ class Store:
             member.listen_urls += f",{plain_url(number)}"
             shell(f"rm -rf {member.data_dir}")
             if snapshot:
-                shell(f"{RESTORE_TOOLS[kind]} snapshot restore {snapshot} --name={member.name} {' '.join(member.identity())}")
+                shell(f"{RESTORE_TOOLS[kind]} {snapshot} --name={member.name} {' '.join(member.identity())}")
             member.start()
         until(self.leader, "the store has a leader")
 

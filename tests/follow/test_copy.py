@@ -179,7 +179,7 @@ class Store(Scenario):
         def restores_the_ttls() -> bool:
             restored, file = self.revgate(), self.new_path("snapshot")
             member.cli("snapshot", "save", file)
-            execute(REVGATE, "snapshot", "restore", file, *restored.identity())
+            execute(REVGATE, "snapshot", "restore", file, "--keep-revision", *restored.identity())
             self.assert_independent(restored, member)
             ttls = {lease: restored.granted_ttl(lease) for lease in restored.leases()}
             restored.stop()

@@ -185,7 +185,7 @@ def save(member, path):
 
 
 def restore_revgate(work, path, name, *flags):
-    data = os.path.join(work, name)
+    data, flags = os.path.join(work, name), flags or ["--keep-revision"]
     print(run(REVGATE, "snapshot", "restore", path, "--data-dir", data, *flags), end="")
     run(REVGATE, "snapshot", "restore", path, "--data-dir", data, *flags, code=1)
     return Member(name, [REVGATE, "serve"], data, has_peers=False).log_in(USER, PASSWORD)

@@ -72,7 +72,7 @@ fn saves_inspects_restores_and_serves_a_snapshot() {
         assert_eq!(pairs(&restored), pairs(&server));
     }
     let put = restored.client().call("/v3/kv/put", &json!({ "key": base64("new") }));
-    assert_eq!(put["header"]["revision"], json!("13"));
+    assert!(put["header"]["revision"].as_str().unwrap().parse::<i64>().unwrap() > 1_000_000_000);
 }
 
 #[test]

@@ -488,15 +488,7 @@ fn quotas_survive_restarts_and_restores() {
     for name in ["killed", "from-snapshot", "from-backup"] {
         let server = Server::start(&dir.path().join(name));
         let mut client = server.client();
-        let mut expected = quotas.clone();
-        if name == "from-backup" {
-            // This restore compacts the history.
-            expected[1]["used"]["history_bytes"] = json!(0);
-            wait_until("the end of the compaction", ANSWER_MAX, || {
-                (read(&mut client, "/kv/?usage")["history_bytes"] == 0).then_some(())
-            });
-        }
-        assert_eq!(read(&mut client, "/quota")["quotas"], expected, "{name}");
+        assert_eq!(read(&mut client, "/quota")["quotas"], quotas, "{name}");
         refused(&mut client, "each/one/b", 0);
         put(&mut client, "deleted/key", 0);
         assert_small_updates_end(&mut client, "large/", 10_000);

@@ -25,7 +25,7 @@ pub(crate) fn continues_to_follow(commit: &str) {
 
     // revgate stands in for etcd. It has etcd's snapshot, and computes the same cluster id from the same flags.
     let (identity, url) = (texts(&store.expected["etcd"]), format!("http://{}", port.local_addr().unwrap()));
-    store.run(&[&["snapshot", "restore", "etcd.db", "--data-dir=etcd"], &identity[..]].concat());
+    store.run(&[&["snapshot", "restore", "etcd.db", "--keep-revision", "--data-dir=etcd"], &identity[..]].concat());
     let mut source = store.start_member("etcd", &[&["--listen-client-urls", &url], &identity[..]].concat());
     store.check();
     assert_eq!(source.call("/v3/kv/range", &json!({"key": base64("new")}))["count"], "1", "the forwarded write");

@@ -47,7 +47,7 @@ fn recover(store: &Store) {
 
 pub(crate) fn restores_a_snapshot(commit: &str) {
     let store = Store::unpack(commit, "snapshot");
-    store.run(&["snapshot", "restore", "snapshot.db", "--data-dir=default"]);
+    store.run(&["snapshot", "restore", "snapshot.db", "--keep-revision", "--data-dir=default"]);
     store.check();
 }
 

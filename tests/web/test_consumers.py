@@ -213,7 +213,8 @@ class Campaign:
             for member in self.store.members:
                 member.kill()
                 shutil.rmtree(member.data_dir)
-                run(REVGATE, "snapshot", "restore", file, f"--name={member.name}", *member.identity())
+                # Without a jump, only the times of the revisions tell the consumers about the restore.
+                run(REVGATE, "snapshot", "restore", file, "--keep-revision", f"--name={member.name}", *member.identity())
             self.store.start()
             while overtakes and self.write() < len(self.history):
                 pass

@@ -53,13 +53,18 @@ pub(in crate::cli) struct RestoreFlags<const LAZY: bool = true> {
     bump_revision: Option<i64>,
 }
 
-/// Parses a state without its revision, and the jump.
+/// Parses a state without its revision, and the end of the jump. The end 0 is followed by the revision that it must pass.
 fn parse_state(text: &str) -> Result<(ExactState, Jump), &'static str> {
     let parse = || {
-        let [snapshot, index, sum, jump] = Vec::from_iter(text.split('.')).try_into().ok()?;
+        let parts = Vec::from_iter(text.split('.'));
+        let ([snapshot, index, sum], jump) = parts.split_first_chunk()?;
         let (snapshot_index, index, sum) = (snapshot.parse().ok()?, index.parse().ok()?, sum.parse().ok()?);
-        let revision = jump.parse().ok().filter(|revision| *revision > 0)?;
-        let jump = if jump.starts_with('+') { Jump::AtStart(Some(revision)) } else { Jump::To(revision) };
+        let revision = |text: &str| text.parse().ok().filter(|revision| *revision > 0);
+        let jump = match jump {
+            ["0", above] => Jump::AtStart(Some(revision(above)?)),
+            [to] => Jump::To(revision(to)?),
+            _ => return None,
+        };
         Some((ExactState { revision: 0, snapshot_index, index, sum }, jump))
     };
     parse().ok_or("expected the value that the first restore has printed")
@@ -96,7 +101,7 @@ fn restore(flags: &RestoreFlags) -> Result<(), (String, u8)> {
 fn to_text(options: &RestoreOptions, rebuilt: &Rebuilt, report: &RestoreReport) -> String {
     let ExactState { revision, snapshot_index, index, sum } = rebuilt.state;
     let jump = match report.jump {
-        JumpPlan::AtStart { above } => format!("+{above}"),
+        JumpPlan::AtStart { above } => format!("0.{above}"),
         JumpPlan::Keep | JumpPlan::Bump(_) => report.revisions.after.to_string(),
     };
     let same =

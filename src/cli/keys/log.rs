@@ -101,6 +101,11 @@ pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandE
             log.listed = oldest - 1;
             log.list().await
         }
+        // The state before a jump is also the state at its end.
+        Err(CommandError::Watch(WatchError::Skipped { from, to })) if from == log.listed => {
+            log.listed = to;
+            log.list().await
+        }
         listed => listed,
     }
 }

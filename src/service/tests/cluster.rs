@@ -384,6 +384,7 @@ impl Cluster {
                 }
                 WatchOutput::Events { events, .. } => {
                     events.iter().filter(|event| event.record.revision.sub == 0).for_each(|event| {
+                        next = member.state.store.next_change(next - 1);
                         assert_eq!(event.record.revision.main, next, "the watch of member {id} is out of order");
                         self.history.lock().observe(next, key_and_value(&event.record));
                         next += 1;
@@ -392,7 +393,9 @@ impl Cluster {
             }
         }
         assert!(
-            has_ended || session.failure().is_some() || next > member.state.store.revision(),
+            has_ended
+                || session.failure().is_some()
+                || member.state.store.next_change(next - 1) > member.state.store.revision(),
             "the watch of member {id} has missed {next}"
         );
         member.power.cancel();

@@ -25,6 +25,18 @@ scenario("Changes pauses, undoes a change, and lists earlier changes", {}, async
   await tab.row("oldest").waitFor();
 });
 
+scenario("Changes leads to the history before a jump", {}, async ({ member, open }) => {
+  await member.put("before", "one");
+  await member.kill();
+  member.command.push("--force-new-cluster");
+  await member.start();
+  await member.put("after", "two");
+  const tab = await open("changes/");
+  await tab.row("after").waitFor();
+  await tab.click("Earlier changes");
+  await tab.row("before").waitFor();
+});
+
 scenario("Changes keeps the row under a click", {}, async ({ member, open }) => {
   for (const value of ["one", "two"]) await member.put("key", value);
   const tab = await open();

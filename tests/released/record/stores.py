@@ -63,7 +63,7 @@ def record_stopped_and_snapshot(program, work, release):
         member.stop()
     pack(stopped, release, members, expected)
 
-    run(program, snapshot, "snapshot", "restore", "snapshot.db", "--data-dir=default")
+    run(program, snapshot, "snapshot", "restore", "snapshot.db", "--keep-revision", "--data-dir=default")
     with running(program, snapshot, members) as (member,):
         restored = content.read(member, compacted)
     assert restored["watch"] == expected["watch"]

@@ -86,7 +86,7 @@ const quote = text => `'${text.replaceAll("'", "'\\''")}'`;
 export function curl(url, body) {
 	const authorization = session.token && '-H "Authorization: $TOKEN" ';
 	const data = body ? ` -d ${quote(JSON.stringify(body))}` : "";
-	return `curl ${authorization}'${location.origin}${base}${url}'${data}`;
+	return `curl ${authorization}${quote(location.origin + base + url)}${data}`;
 }
 
 /** Returns the command for a PUT. Bytes that a terminal would change are in base64. @type {CurlPut} */
@@ -254,9 +254,11 @@ function connect(watch) {
 }
 
 /** @type {Receive} */
-function receive(watch, { header, events = [], fragment, created, canceled, compact_revision }) {
+function receive(watch, { header, events = [], fragment, created, canceled, cancel_reason, compact_revision }) {
 	app.revision = Math.max(app.revision, Number(header.revision ?? 0));
-	if (compact_revision) watch.after = watch.compacted = Number(compact_revision) - 1;
+	const [, jumpedFrom] = cancel_reason?.match(/^a restore has skipped the revisions after (\d+)/) ?? [];
+	if (jumpedFrom) [watch.jumpedFrom, watch.after] = [Number(jumpedFrom), Number(compact_revision)];
+	else if (compact_revision) watch.after = watch.compacted = Number(compact_revision) - 1;
 	const last = events.at(-1);
 	watch.hasCaughtUp ||= !last && !created && !canceled;
 	if (last) {

@@ -27,12 +27,14 @@ let feed;
 export function enter() {
 	watch = null;
 	feed = {
-		changes: new Map(), counts: new Map(), since: 0, compacted: 0, openedAt: 0, shown: [], heldUntil: 0, heldBack: 0,
+		changes: new Map(), counts: new Map(), since: 0, compacted: 0, jumpedFrom: 0,
+		openedAt: 0, shown: [], heldUntil: 0, heldBack: 0,
 	};
 }
 
 export async function load() {
 	feed.compacted = watch?.compacted ?? feed.compacted;
+	if (watch?.jumpedFrom && watch.jumpedFrom !== feed.jumpedFrom) [feed.jumpedFrom, feed.since] = [watch.jumpedFrom, watch.after];
 	if (watch?.until && watch.after >= watch.until) watch = null;
 	// This read also detects an expired token, which a WebSocket cannot renew.
 	const page = await readPage(route.folder, { limit: 1, values: "false" }).catch(tolerate(403));
@@ -179,7 +181,8 @@ function changeView(change, i, all) {
 function earlierView(changes) {
 	const isFull = feed.isFull && changes.length;
 	if (!isFull && feed.compacted) return when(changes.length, html`<p>Earlier changes are compacted.</p>`);
-	const until = isFull ? Math.min(changes[changes.length - 1].revision, changes[0].revision - 1) : feed.since;
+	const before = feed.jumpedFrom || feed.since;
+	const until = isFull ? Math.min(changes[changes.length - 1].revision, changes[0].revision - 1) : before;
 	return when(until > 1, html`<a href=${here({ since: 0, until })}>Earlier changes</a>`);
 }
 

@@ -7,6 +7,9 @@ import { parseTime, ZONE } from "./time.js";
 import { dialog, field, html, timeView, when } from "./ui.js";
 
 /** The latest earlier state that was looked up. @type {Moment} */
+/** A larger distance between two revisions comes from the jump of a restore, and is no number of changes. */
+const JUMP_REVISIONS_MIN = 1e9;
+
 let known = { at: "", revision: 0 };
 
 /** Returns the newest revision that is not later than a time. @type {ReadMoment} */
@@ -76,8 +79,9 @@ export async function loadTime({ folder, revision } = route) {
 
 function revisionView({ revision } = route) {
 	const time = revision === known.revision && known.time;
-	return html`revision ${number(revision)}${time ? html`, written ${timeView(time)}` : ""} ·
-		${plural(Math.max(0, app.revision - revision), "change")} since`;
+	const changes = Math.max(0, app.revision - revision);
+	return html`revision ${number(revision)}${time ? html`, written ${timeView(time)}` : ""}${
+		when(changes < JUMP_REVISIONS_MIN, ` · ${plural(changes, "change")} since`)}`;
 }
 
 export const bannerView = ({ at, revision } = route) => html`<div class="banner">
