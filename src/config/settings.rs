@@ -46,7 +46,7 @@ pub struct Settings {
     /// Time for which this member must run a new release before the feature level rises.
     pub(crate) upgrade_hold: Duration,
     /// The password with which the member enables authentication before it serves clients.
-    pub(crate) root_password_file: Option<RootPassword>,
+    pub(crate) root_password: Option<RootPassword>,
     /// Longest time for which a signal waits until the other members have a quorum without this one.
     pub(crate) quorum_wait: Duration,
     /// True if the peer port serves the hooks of the Helm chart.
@@ -239,7 +239,7 @@ impl From<Config> for Settings {
             follow: None,
             oidc: None,
             trace_options: TraceOptions::default(),
-            root_password_file: None,
+            root_password: None,
             quorum_wait: Duration::ZERO,
             serves_hooks: false,
             publishes_prefixes: false,

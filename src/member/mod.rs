@@ -106,7 +106,7 @@ pub(crate) struct CoreFields {
 
 /// Returns true if no client has ever stored a key, a user, a role or a quota.
 pub(crate) fn is_unused(state: &ReplicatedState, settings: &Settings) -> bool {
-    crate::apply::is_unused(&state.store, &state.auth, &state.members, settings.root_password_file.is_some())
+    crate::apply::is_unused(&state.store, &state.auth, &state.members, settings.root_password.is_some())
 }
 
 impl Core {

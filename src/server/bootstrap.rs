@@ -31,6 +31,7 @@ use crate::{
         BootstrapRecord, ControlRequest, ControlResponse, Empty, JoinRequest, control_request::Request,
         control_response::Response, join_request::Repair,
     },
+    shell,
     wal::Wal,
 };
 
@@ -169,6 +170,7 @@ impl Discovery<'_> {
         }
         let Config { name, initial_cluster, data_dir, .. } = &**self.config;
         let urls = initial_cluster.get(name).map(|urls| urls.join(",")).unwrap_or_default();
+        let (name, urls) = (shell::quote(name), shell::quote(urls));
         let reason = format!(
             "the cluster does not list this member, and may have removed it: to add it, run `etcdctl member add {name} \
              --peer-urls {urls}` on a running member, and start this one again"

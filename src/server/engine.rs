@@ -99,7 +99,7 @@ impl Engine {
         let download_path = member_dir.join(layout::SOURCE_SNAPSHOT_FILE);
         let link = |follow| dialer(follow).map(|dial| Link::new(config, follow, dial, download_path.clone()));
         let link = config.follow.as_ref().map(link).transpose()?;
-        let root_password = config.root_password_file.as_ref().map(read_password).transpose()?;
+        let root_password = config.root_password.as_ref().map(read_password).transpose()?;
         config
             .oidc
             .iter()

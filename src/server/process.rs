@@ -62,7 +62,7 @@ async fn serve(config: Settings) -> u8 {
         }
     };
     let (transport, is_named_etcd) = (config.transport.clone(), config.is_named_etcd);
-    let has_password = config.root_password_file.is_some();
+    let has_password = config.root_password.is_some();
     let mut starting = Server::start_with(config).boxed_local();
     let (mut is_first, mut is_announced) = (true, false);
     let server = loop {
@@ -160,7 +160,8 @@ fn first_steps(urls: &[String], transport: &Transport, has_password: bool) -> St
     let Some(url) = urls.first() else { return String::new() };
     let (target, user) = (curl_target(url), if has_password { " --user root" } else { "" });
     if !transport.plain_http {
-        return match (transport.gateway, url.starts_with("http")) {
+        let (is_http, url) = (url.starts_with("http"), shell::quote(url));
+        return match (transport.gateway, is_http) {
             (true, true) => format!("try: revgate put greeting hello --endpoint {url}{user}\n"),
             _ => format!("try: etcdctl put greeting hello --endpoints {url}{user}\n"),
         };
@@ -176,7 +177,7 @@ fn curl_target(url: &str) -> String {
     match url.split_once("://") {
         Some(("unix", path)) => format!("--unix-socket {} http://localhost", shell::quote(path)),
         Some(("unixs", path)) => format!("--unix-socket {} https://localhost", shell::quote(path)),
-        _ => url.to_owned(),
+        _ => shell::quote(url),
     }
 }
 

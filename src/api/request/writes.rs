@@ -1,7 +1,7 @@
 //! Refuses writes over HTTP and WebSocket that contain a restriction which the server would ignore.
 //!
-//! etcd ignores unknown headers, parameters and fields. Reads do the same here. A write whose client believes that it
-//! is conditional, partial or temporary must not take effect without that restriction.
+//! etcd ignores unknown headers, parameters and fields. A write whose client believes that it is conditional,
+//! partial or temporary must not take effect without that restriction.
 
 use hyper::{
     HeaderMap, Method,

@@ -98,7 +98,8 @@ async fn reports_a_lost_key_at_once_and_leaves_its_successor_alone() {
     {
         let mut socket = open(&member, &format!("{path}?hold&ttl=600"), "").await;
         next(&mut socket, "held").await;
-        ask(&member, method, other, "").await;
+        let query = if other.starts_with("/lock/") { "?force" } else { "" };
+        ask(&member, method, &format!("{other}{query}"), "").await;
         assert_eq!(next(&mut socket, "error").await["code"], "lost");
         assert_eq!(u16::from(socket.closed().await.0), 4410);
         assert_eq!((ask(&member, "GET", other, "").await.0, leases(&member).await), (status, 0));

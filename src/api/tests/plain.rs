@@ -415,7 +415,7 @@ async fn locks_exclude_other_clients() {
     let refused = client.request("PUT", "/lock/locks/app?wait=1", "", "third").await;
     assert_eq!((refused.status, &refused.body[..]), (423, "you"));
     assert_eq!(ask(client, "GET", "/kv/locks/?as=keys").await.1, format!("{key}\n"));
-    assert_eq!(ask(client, "DELETE", lock).await, (200, "{\"released\":true}\n".into()));
+    assert_eq!(ask(client, "DELETE", &format!("{lock}?force")).await, (200, "{\"released\":true}\n".into()));
     assert_eq!(ask(client, "DELETE", lock).await, (200, "{\"released\":false}\n".into()));
     member.stop().await;
 }

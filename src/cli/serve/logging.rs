@@ -3,7 +3,7 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, IsTerminal, Write},
-    os::fd::AsFd as _,
+    os::{fd::AsFd as _, unix::fs::OpenOptionsExt as _},
     sync::Arc,
 };
 
@@ -78,7 +78,7 @@ fn open(output: &str) -> Result<File, String> {
     let file = match output {
         "stderr" => io::stderr().as_fd().try_clone_to_owned().map(File::from),
         "stdout" => io::stdout().as_fd().try_clone_to_owned().map(File::from),
-        path => OpenOptions::new().create(true).append(true).open(path),
+        path => OpenOptions::new().create(true).append(true).mode(0o600).open(path),
     };
     file.map_err(|error| format!("{output}: {error}"))
 }

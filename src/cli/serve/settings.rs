@@ -137,7 +137,7 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         trace_options: TraceOptions::default(),
         repairing_from: None,
         upgrade_hold: flags.upgrade_hold,
-        root_password_file: root_password(flags)?,
+        root_password: root_password(flags)?,
         quorum_wait: flags.quorum_wait,
         serves_hooks: flags.peer_hooks,
         publishes_prefixes: flags.metrics_prefix_names,

@@ -11,7 +11,7 @@ use crate::{
     cli::serve::{settings, urls},
     mvcc::JumpPlan,
     server::offline::{RestoreOptions, RestoreReport},
-    shell::quote,
+    shell::{option, quote},
 };
 
 /// Flags for the new member. Those that etcdutl has too have the same names.
@@ -87,7 +87,7 @@ pub(in crate::cli) fn to_text(options: &RestoreOptions, report: &RestoreReport, 
     if options.members.len() > 1 {
         return text + &format!("next, restore {others}, and start all members as in docs/cluster.md\n");
     }
-    let name = if options.name == "default" { String::new() } else { format!(" --name {}", quote(&options.name)) };
+    let name = if options.name == "default" { String::new() } else { format!(" {}", option("--name", &options.name)) };
     let wal_dir = options.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}", quote(dir))).unwrap_or_default();
     text + &format!("next, run: revgate serve --data-dir {}{wal_dir}{name}\n", quote(&options.data_dir))
 }

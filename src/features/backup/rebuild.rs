@@ -113,7 +113,13 @@ impl Reader {
                 },
             }
         }
-        Err(self.refusal(&catalog, *target, &problems))
+        Err(match (self.refusal(&catalog, *target, &problems), note) {
+            // Another timeline may be intact.
+            (BackupError::Refused(reason), Some(note)) if catalog.snapshots.is_empty() => {
+                BackupError::Refused(format!("{reason}; {note}"))
+            }
+            (refusal, _) => refusal,
+        })
     }
 
     /// Lists the objects of a timeline. Omits objects newer than a catalog, because its marker does not describe them.

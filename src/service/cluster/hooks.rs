@@ -36,7 +36,7 @@ impl PeerService {
             }),
             "retain" => self.retain(&Vec::from_iter(body.split_whitespace())).await,
             // Authentication that an operator has enabled by other means is not for the chart to disable.
-            "disable-auth" if settings.root_password_file.is_none() || !self.core.has_authentication() => Ok(()),
+            "disable-auth" if settings.root_password.is_none() || !self.core.has_authentication() => Ok(()),
             "disable-auth" => self.auth.disable(&Caller::root(), AuthDisableRequest {}).await.map(drop),
             "root-password" => match without_line_break(body) {
                 "" => Err(ApiError::Malformed("the password is empty".into())),

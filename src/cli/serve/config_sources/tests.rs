@@ -464,7 +464,7 @@ fn the_name_of_a_member_is_not_a_boolean_for_force_new_cluster() {
 fn reads_the_password_of_root_and_never_shows_it() {
     let merged = read_with("", &[], &["REVGATE_ROOT_PASSWORD=-open, sesame\n"]).expect("settings");
     let settings = config_of(&merged).expect("a password");
-    assert_eq!(settings.root_password_file, Some(crate::config::RootPassword::Text("-open, sesame".into())));
+    assert_eq!(settings.root_password, Some(crate::config::RootPassword::Text("-open, sesame".into())));
     assert_eq!(setting(&merged, "root-password"), (Some("(hidden)"), "REVGATE_ROOT_PASSWORD".to_owned()));
     assert!(!format!("{settings:?} {:?}", merged.warnings).contains("sesame"));
     for (flags, password, expected) in [
@@ -485,7 +485,7 @@ fn reads_the_password_of_root_and_never_shows_it() {
     }
     // An upgrade must not turn authentication on in a deployment that was written for another image.
     let merged = read_with("", &[], &["ETCD_ROOT_PASSWORD=sesame"]).expect("settings");
-    assert_eq!(config_of(&merged).expect("settings").root_password_file, None);
+    assert_eq!(config_of(&merged).expect("settings").root_password, None);
 }
 
 #[test]
