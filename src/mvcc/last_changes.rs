@@ -43,7 +43,7 @@ impl Store {
         let (other, is_complete) = (&snapshot.contents, !self.has_gaps());
         let (current, is_different) = {
             let own = self.shared().revisions.read();
-            let first = own.compacted.max(other.compact_revision).max(1).saturating_add(1);
+            let first = own.compacted.max(other.summed_from).max(1).saturating_add(1);
             let last = own.current.min(other.current_revision);
             (own.current, snapshot.is_indexed() && own.sums.changes(first, last) != other.key_sums.changes(first, last))
         };

@@ -78,6 +78,8 @@ pub(super) struct Contents {
     pub(super) unfinished_compaction: Option<i64>,
     pub(super) jumps: Jumps,
     pub(super) key_sums: KeySums,
+    /// Revision from which on the sums cover the changes. It is above the compact revision in an incomplete copy.
+    pub(super) summed_from: i64,
     pub(super) stored_sums: StoredSums,
     pub(super) digests: Digests,
     /// The first damaged value, if there is one. The index has a wrong checksum for each of them.
@@ -201,6 +203,7 @@ pub(super) fn open_known(
         last_put,
         jumps: Jumps::of_file(&tx)?,
         key_sums,
+        summed_from,
         stored_sums: StoredSums::new(Sums { blocks, totals }, tx.is_sealed()),
         digests: Digests::read(&tx)?,
         damage: damaged.first().map(|main| MvccError::damaged_value(Revision { main: *main, sub: 0 })),

@@ -384,7 +384,9 @@ impl Cluster {
                 }
                 WatchOutput::Events { events, .. } => {
                     events.iter().filter(|event| event.record.revision.sub == 0).for_each(|event| {
+                        let expected = next;
                         next = member.state.store.next_change(next - 1);
+                        self.history.lock().skipped.extend((next > expected).then_some((next, next - expected)));
                         assert_eq!(event.record.revision.main, next, "the watch of member {id} is out of order");
                         self.history.lock().observe(next, key_and_value(&event.record));
                         next += 1;

@@ -36,6 +36,8 @@ pub(crate) struct History {
     /// Key and value of each revision. The value of a deletion is empty.
     pub(crate) changes: BTreeMap<i64, (String, String)>,
     pub(crate) operations: Vec<Operation>,
+    /// For the first change after a jump, the number of revisions that the jump has left without one.
+    pub(crate) skipped: BTreeMap<i64, i64>,
 }
 
 impl History {
@@ -52,7 +54,8 @@ impl History {
 
     /// Panics unless the history is linearizable. All changes must be recorded.
     pub(crate) fn check(&self) {
-        assert_eq!(self.changes.len() as i64, self.revision() - 1, "revisions are missing");
+        let skipped: i64 = self.skipped.values().sum();
+        assert_eq!(self.changes.len() as i64 + skipped, self.revision() - 1, "revisions are missing");
         let (mut by_value, mut by_key) = (HashMap::new(), BTreeMap::new());
         for (revision, (key, value)) in &self.changes {
             assert!(by_value.insert(value, *revision).is_none() || value.is_empty(), "{value} was written twice");
