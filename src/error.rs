@@ -325,6 +325,8 @@ pub(crate) enum Reason {
     Overflow,
     /// A later request with the same claim owns the lease.
     Replaced,
+    /// The store is open, and does not serve this client. The text continues with the remedies.
+    NotServed,
 }
 
 /// The end of each refusal by the quota of a prefix.
@@ -343,6 +345,7 @@ impl Reason {
             Reason::NotANumber => "is not a whole number.",
             Reason::Overflow => "would exceed 64 bits.",
             Reason::Replaced => "A later request with the same claim has replaced this one.",
+            Reason::NotServed => "etcdserver: permission denied: authentication is disabled",
         }
     }
 
@@ -352,7 +355,7 @@ impl Reason {
             Reason::NoIssuerKeys | Reason::TokenEnded | Reason::UnknownMethod | Reason::Replaced => {
                 message == self.text()
             }
-            Reason::WatchesFull => message.starts_with(self.text()),
+            Reason::WatchesFull | Reason::NotServed => message.starts_with(self.text()),
             Reason::RateExceeded => message.trim_end_matches(QUOTA_ADVICE).ends_with(self.text()),
             Reason::MemberRemoved | Reason::LeasesFull | Reason::NotANumber | Reason::Overflow => {
                 message.ends_with(self.text())

@@ -36,6 +36,7 @@ impl<'a> Figures<'a> {
         revision() -> i64;
         compact_revision() -> i64;
         jump_over(revision: i64) -> Option<Jump>;
+        newest_jumps(jumps_max: usize) -> Vec<Jump>;
         next_change(revision: i64) -> i64;
         durable_position() -> LogPosition;
         used_bytes() -> u64;

@@ -67,7 +67,9 @@ impl Core {
     /// Raises the level to the highest one that all members except `leaving` support. Fails if that is below `needed`.
     /// The caller must have confirmed the member list.
     pub(crate) async fn raise_level(&self, needed: u64, leaving: Option<u64>, cause: &str) -> Result<(), ApiError> {
-        let (is_new, is_created) = (self.members.is_new_store(), self.members.is_created_store());
+        let is_new = self.members.is_new_store();
+        // A store that begins with the opt-out must not lose its history if a later start lacks the flag.
+        let is_created = self.members.is_created_store() && self.settings.compacts_before_full != Some(false);
         let (before, mut level) = (self.members.feature_level(), FEATURE_LEVEL);
         if before >= level {
             return Ok(());

@@ -43,6 +43,11 @@ impl Store {
         self.shared().revisions.read().jumps.over(revision)
     }
 
+    /// Returns the newest jumps, oldest first.
+    pub(crate) fn newest_jumps(&self, jumps_max: usize) -> Vec<Jump> {
+        self.shared().revisions.read().jumps.newest(jumps_max).to_vec()
+    }
+
     /// Returns the first jump that ends above a revision.
     pub(crate) fn next_jump(&self, revision: i64) -> Option<Jump> {
         self.shared().revisions.read().jumps.next(revision)

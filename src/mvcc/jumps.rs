@@ -67,6 +67,10 @@ impl Jumps {
         self.done.last().copied()
     }
 
+    pub(super) fn newest(&self, jumps_max: usize) -> &[Jump] {
+        &self.done[self.done.len().saturating_sub(jumps_max)..]
+    }
+
     /// Returns the first jump that ends above a revision.
     pub(super) fn next(&self, revision: i64) -> Option<Jump> {
         self.done.get(self.done.partition_point(|jump| jump.to <= revision)).copied()

@@ -39,7 +39,7 @@ pub(crate) struct Extension {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub(crate) enum Beginning {
     None = 0,
-    /// The members have begun with empty stores.
+    /// The members have begun with empty stores, which compact by default.
     Created = 1,
     /// `--force-new-cluster` has removed the other members, which may have had later revisions.
     Forced = 2,

@@ -78,7 +78,7 @@ class FullHistory(Scenario):
 
 class FullHistoryOfOneMember(BucketScenario):
     def test_a_follower_compacts_for_its_lower_quota(self) -> None:
-        leader, follower = members = start([self.member(), self.member(FLAG, quota(2 * MIB))])
+        leader, follower = members = start([self.member(f"{FLAG}=false"), self.member(FLAG, quota(2 * MIB))])
         move_leader(members, leader)
         self.backup.wait_for(1)
         self.backup.wait_for(last := update(leader, 6 * MIB))

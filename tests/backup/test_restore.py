@@ -72,10 +72,11 @@ class Restore(Scenario):
         member.kill()
         member.command.append("--force-new-cluster")
         self.assertGreater(self.save(member.run(), "key", "after"), before + REVISION_JUMP_MIN)
-        self.assertEqual((len(self.backup.timelines()), member.metric("revgate_backup_gaps_total")), (1, 0))
+        self.assertEqual((len(self.backup.timelines()), member.metric("gaps_total")), (1, 0))
         self.assertEqual((self.restored_pairs(), self.restored_pairs("--revision", before)), (member.pairs(), pairs))
         self.refused_restore("--revision", before + 1)
         self.backup.command("verify")
+        self.assertNotIn("lacks", revgate("log", "--from", self.backup.url, "--endpoint", member.url).stderr)
 
     def test_uploads_continue_after_a_restore_to_an_older_revision(self) -> None:
         old = self.started()

@@ -78,7 +78,9 @@ fn names_the_history_as_the_cause_and_recovers_after_a_restart_with_the_flag() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start_with(dir.path(), &[QUOTA, KEEP_ALL]);
+    // The store remembers the choice of its first start.
+    Server::start_with(dir.path(), &[KEEP_ALL]).stop();
+    let server = Server::start_with(dir.path(), &[QUOTA]);
     let refusal = fill(&mut server.client(), 1);
     assert_eq!(refusal["message"], "etcdserver: mvcc: database space exceeded");
     for text in [refusal.to_string(), server.client().get("/debug/cluster").unwrap().text()] {

@@ -214,7 +214,8 @@ class Campaign:
                 member.kill()
                 shutil.rmtree(member.data_dir)
                 # Without a jump, only the times of the revisions tell the consumers about the restore.
-                run(REVGATE, "snapshot", "restore", file, "--keep-revision", f"--name={member.name}", *member.identity())
+                flags = ["--keep-revision", f"--name={member.name}", *member.identity()]
+                run(REVGATE, "snapshot", "restore", file, *flags)
             self.store.start()
             while overtakes and self.write() < len(self.history):
                 pass

@@ -176,8 +176,8 @@ impl Access {
         }
         let text = format!(
             "this member does not answer to the host name {host:?}.\n\n\
-             Either use https, which any name may be used with, or add the name to those it answers to:\n    \
-             revgate --host-whitelist {}\n\n\
+             Either use https, which any name may be used with, or require a password with REVGATE_ROOT_PASSWORD, or add \
+             this to the flags of the member:\n    --host-whitelist {}\n\n\
              This keeps pages of other sites out that point their own name here (DNS rebinding, CVE-2018-5702).\n",
             shell::quote(&host)
         );

@@ -148,7 +148,10 @@ impl<'a> Changes<'a> {
                 }
                 // The state before a jump is also the state at its end.
                 Ok(Err(WatchError::Skipped { from, to })) if from == self.next_revision - 1 => self.skip_to(to),
-                Ok(Err(WatchError::Compacted(oldest) | WatchError::Skipped { to: oldest, .. })) => {
+                Ok(Err(error @ (WatchError::Compacted(oldest) | WatchError::Skipped { to: oldest, .. }))) => {
+                    if let WatchError::Skipped { .. } = error {
+                        tracing::warn!(%error, "watch cannot resume");
+                    }
                     let seen = self.revision();
                     (self.connection, self.next_revision) = (None, 0);
                     return Ok(Update::Gap { seen, oldest });

@@ -152,8 +152,14 @@ pub(super) async fn read_error(client: &Client, target: &Target, revision: i64, 
     } else if revision == 0 {
         CommandError::Failed("the history was compacted while the keys were read: run the command again".into())
     } else {
-        let oldest = time::timeout(OLDEST_REVISION_WAIT, oldest_revision(client, target)).await;
-        compacted(&format!("revision {revision}"), oldest.ok().flatten())
+        let state = format!("revision {revision}");
+        match time::timeout(OLDEST_REVISION_WAIT, watch_refusal(client, target, revision)).await {
+            Ok(Some(skipped @ WatchError::Skipped { .. })) => {
+                CommandError::Failed(format!("{state} does not exist: {skipped}"))
+            }
+            Ok(Some(WatchError::Compacted(oldest))) => compacted(&state, Some(oldest)),
+            _ => compacted(&state, None),
+        }
     }
 }
 
@@ -166,14 +172,13 @@ fn compacted(state: &str, oldest: Option<i64>) -> CommandError {
     ))
 }
 
-/// Returns the oldest revision of a compacted history. In etcd's API, only a canceled watch reports it.
-async fn oldest_revision(client: &Client, target: &Target) -> Option<i64> {
-    let mut stream = WatchStream::open(client, &[watch_request(target.range(), 1)]).await.ok()?;
+/// Returns the reason why a watch cannot begin at a revision. In etcd's API, a refused read names none.
+async fn watch_refusal(client: &Client, target: &Target, revision: i64) -> Option<WatchError> {
+    let mut stream = WatchStream::open(client, &[watch_request(target.range(), revision)]).await.ok()?;
     loop {
         match stream.next().await {
             Ok(Some(response)) if response.created => {}
-            Err(WatchError::Compacted(oldest)) => return Some(oldest),
-            _ => return None,
+            other => return other.err(),
         }
     }
 }

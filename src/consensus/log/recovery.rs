@@ -47,7 +47,10 @@ pub(in crate::consensus) async fn force_single_voter(
     let entries =
         entries.filter_map(|(payload, index)| Some(Entry { log_id: log_id_of(LogPosition { term, index })?, payload }));
     log.blocking_append(Vec::from_iter(entries)).await.map_err(io::Error::other)?;
-    tracing::warn!("--force-new-cluster removed all other members; restart without the flag before you add members");
+    tracing::warn!(
+        "--force-new-cluster removed all other members, and ends the hold of an upgrade; restart without the flag before \
+         you add members"
+    );
     Ok(())
 }
 

@@ -173,22 +173,30 @@ impl Catalog {
         is_reached.then_some(RestorePlan { snapshot: *snapshot, changes })
     }
 
+    /// Returns true if only jumps lie between two revisions, as after `--force-new-cluster`.
+    pub(crate) fn has_jumped(&self, from: i64, to: i64) -> bool {
+        let jumps = self.marker.iter().flat_map(|marker| &marker.jumps).filter(|jump| jump.to <= to);
+        from < to && jumps.fold(from, |reached, jump| if jump.from == reached { jump.to } else { reached }) == to
+    }
+
     /// Describes the revisions that no object restores, except those before the first snapshot.
     pub(super) fn gaps(&self, bucket: &Bucket) -> Vec<String> {
         let ranges = self.ranges();
         let next = ranges.iter().skip(1).map(|(first, _)| first.revision - 1).chain([self.end.revision]);
-        let gaps =
-            ranges.iter().zip(next).filter(|((_, last), _)| !last.covers(self.end)).map(|((_, last), through)| {
-                let following = self.changes.iter().find(|object| !last.covers(object.from));
-                let place = following.map(|object| format!(" before {}", bucket.url_of(self.timeline, object)));
-                let lost = following.map_or(through, |object| object.from.revision.min(through));
-                let what = match lost - last.revision {
-                    ..=0 => format!("changes of leases, users or roles after revision {}", last.revision),
-                    1 => format!("the changes of revision {lost}"),
-                    _ => format!("the changes of revisions {} to {lost}", last.revision + 1),
-                };
-                format!("{what} are missing{}", place.unwrap_or_default())
-            });
+        let is_gap = |((_, last), through): &(&(Position, Position), i64)| {
+            !last.covers(self.end) && !self.has_jumped(last.revision, through + 1)
+        };
+        let gaps = ranges.iter().zip(next).filter(is_gap).map(|((_, last), through)| {
+            let following = self.changes.iter().find(|object| !last.covers(object.from));
+            let place = following.map(|object| format!(" before {}", bucket.url_of(self.timeline, object)));
+            let lost = following.map_or(through, |object| object.from.revision.min(through));
+            let what = match lost - last.revision {
+                ..=0 => format!("changes of leases, users or roles after revision {}", last.revision),
+                1 => format!("the changes of revision {lost}"),
+                _ => format!("the changes of revisions {} to {lost}", last.revision + 1),
+            };
+            format!("{what} are missing{}", place.unwrap_or_default())
+        });
         let no_snapshot = format!("{}/{}/snapshots has no usable snapshot", bucket.url(), self.timeline);
         gaps.chain(ranges.is_empty().then_some(no_snapshot)).collect()
     }

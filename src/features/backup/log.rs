@@ -69,7 +69,7 @@ impl Reader {
             let snapshot =
                 catalog.snapshots.iter().find(|object| object.to.revision >= next && object.from.revision <= last);
             let first = snapshot.map_or(last.saturating_add(1), |snapshot| snapshot.from.revision.max(next));
-            if first > next {
+            if first > next && !catalog.has_jumped(*listed, first) {
                 visit(Logged::Missing(next, first - 1))?;
             }
             *listed = snapshot.map_or(last, |snapshot| snapshot.to.revision.min(last));

@@ -12,13 +12,15 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{names::Timeline, origin::Origin};
-use crate::mvcc::{Position, Spans};
+use crate::mvcc::{Jump, Position, Spans};
 
 pub(super) const MARKERS_FOLDER: &str = "markers";
 /// Longest time between two markers of a leader.
 pub(super) const MARKER_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Time by which a marker may be late.
 pub(super) const MARKER_DELAY_MAX: Duration = Duration::from_secs(2);
+/// Maximum number of jumps in a marker.
+pub(super) const MARKER_JUMPS_MAX: usize = 32;
 /// Names count down from here, because S3 lists them in ascending order, and readers need the newest.
 const SEQUENCE_MAX: u64 = 999_999_999_999;
 
@@ -91,6 +93,9 @@ pub(crate) struct Marker {
     /// Ages of the timeline, each with the log index of a snapshot that existed by then.
     pub(super) snapshots: Vec<(u64, u64)>,
     pub(super) spans: Spans,
+    /// The newest jumps of the revision. The revisions inside them are not missing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) jumps: Vec<Jump>,
 }
 
 impl Marker {

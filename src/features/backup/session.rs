@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     Backup, Kind, Object, Origin, Timeline, Writer,
-    marker::{MARKER_INTERVAL_MAX, Marker, MarkerName, millis},
+    marker::{MARKER_INTERVAL_MAX, MARKER_JUMPS_MAX, Marker, MarkerName, millis},
     survey::Survey,
 };
 use crate::{
@@ -205,6 +205,7 @@ impl Session {
             unsettled_millis: millis(self.unsettled.saturating_sub(elapsed)),
             age_millis: millis(self.age + elapsed),
             spans: core.figures().spans(),
+            jumps: core.figures().newest_jumps(MARKER_JUMPS_MAX),
             ..self.marker.clone()
         };
         // A store that still runs is a neighbor.

@@ -47,11 +47,12 @@ pub(in crate::service) async fn run(core: Core, mode: AutoCompaction) {
         };
         let request = Request::Compaction(CompactionRequest { revision, physical: false });
         match core.commit(WorkKind::Expire, command(None, request)).await {
-            // `Compacted` means that the history is already compacted to this revision or a later one.
-            Ok(_) | Err(ApiError::Compacted) => {
+            Ok(_) => {
                 tracing::info!(revision, "compacted the history");
                 schedule.done(now, revision);
             }
+            // The history is already compacted to this revision or a later one, or a jump has skipped it.
+            Err(ApiError::Compacted) => schedule.done(now, revision),
             Err(error) => tracing::warn!(revision, %error, "auto-compaction failed, will retry"),
         }
     }

@@ -384,9 +384,7 @@ impl Cluster {
                 }
                 WatchOutput::Events { events, .. } => {
                     events.iter().filter(|event| event.record.revision.sub == 0).for_each(|event| {
-                        let expected = next;
                         next = member.state.store.next_change(next - 1);
-                        self.history.lock().skipped.extend((next > expected).then_some((next, next - expected)));
                         assert_eq!(event.record.revision.main, next, "the watch of member {id} is out of order");
                         self.history.lock().observe(next, key_and_value(&event.record));
                         next += 1;
@@ -462,6 +460,9 @@ impl Cluster {
                 for set in store.changes_since(from, usize::MAX, usize::MAX).unwrap() {
                     set.changes.iter().for_each(|change| self.record_lifetime(change));
                     self.history.lock().observe(set.revision, key_and_value(&set.changes[0]));
+                    if let Some(jump) = store.jump_over(set.revision - 1) {
+                        self.history.lock().skipped.insert(jump.to, jump.to - jump.from - 1);
+                    }
                     *observed = set.revision;
                 }
             }

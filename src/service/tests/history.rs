@@ -36,7 +36,7 @@ pub(crate) struct History {
     /// Key and value of each revision. The value of a deletion is empty.
     pub(crate) changes: BTreeMap<i64, (String, String)>,
     pub(crate) operations: Vec<Operation>,
-    /// For the first change after a jump, the number of revisions that the jump has left without one.
+    /// For the end of each jump, the number of skipped revisions.
     pub(crate) skipped: BTreeMap<i64, i64>,
 }
 

@@ -104,8 +104,10 @@ fn a_restore_skips_the_revisions_of_the_original_and_of_earlier_restores() {
         let log = run(&["log", "a/", "--since", since, "--json", &endpoint(&first)]);
         assert!(log.lines().last().unwrap().contains("new"), "{log}");
     }
-    let (code, _, errors) = revgate(&["log", "a/", "--since=4", &endpoint(&first)]);
-    assert!(code != 0 && errors.contains("a restore has discarded the revisions after 3"), "{errors}");
+    for [command, option] in [["log", "--since=4"], ["export", "--revision=4"]] {
+        let (code, _, errors) = revgate(&[command, "a/", option, &endpoint(&first)]);
+        assert!(code != 0 && errors.contains("a restore has discarded the revisions after 3"), "{errors}");
+    }
 
     // The jump is made once, whether the next start finds it in the log or in the data file.
     first.kill();

@@ -34,7 +34,7 @@ export function enter() {
 
 export async function load() {
 	feed.compacted = watch?.compacted ?? feed.compacted;
-	if (watch?.jumpedFrom && watch.jumpedFrom !== feed.jumpedFrom) [feed.jumpedFrom, feed.since] = [watch.jumpedFrom, watch.after];
+	if (watch?.jumpedFrom && !feed.jumpedFrom) [feed.jumpedFrom, feed.since] = [watch.jumpedFrom, watch.after];
 	if (watch?.until && watch.after >= watch.until) watch = null;
 	// This read also detects an expired token, which a WebSocket cannot renew.
 	const page = await readPage(route.folder, { limit: 1, values: "false" }).catch(tolerate(403));

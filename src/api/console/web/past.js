@@ -6,10 +6,10 @@ import { readStamps } from "./store.js";
 import { parseTime, ZONE } from "./time.js";
 import { dialog, field, html, timeView, when } from "./ui.js";
 
-/** The latest earlier state that was looked up. @type {Moment} */
 /** A larger distance between two revisions comes from the jump of a restore, and is no number of changes. */
 const JUMP_REVISIONS_MIN = 1e9;
 
+/** The latest earlier state that was looked up. @type {Moment} */
 let known = { at: "", revision: 0 };
 
 /** Returns the newest revision that is not later than a time. @type {ReadMoment} */
