@@ -52,6 +52,9 @@ impl Core {
         }
         // A request without permission must not cause a compaction or raise the alarm.
         apply::authorize_command(&self.state, identity, request)?;
+        // A replay judges by an estimate of the unwritten changes, so it can end just above a limit.
+        let store = &self.state.store;
+        let _hurried = store.owes_replayed_compaction().then(|| store.await_compactions());
         // Boxed to keep the future of a write small.
         if self.compacts_before_full()
             && let Some(reservation) = Box::pin(self.wait_for_space(bytes)).await
@@ -81,6 +84,7 @@ impl Core {
             if Instant::now() >= deadline {
                 return Err(ApiError::TooManyRequests);
             }
+            let _hurried = self.state.store.await_compactions();
             sleep(RETRY_INTERVAL).await;
         }
         Ok(None)

@@ -17,7 +17,8 @@ pub(super) struct CompactionDebt {
     ended: AtomicI64,
     /// True while compactions cannot advance, because the disk is full or the backend thread has ended.
     is_blocked: AtomicBool,
-    pub(super) is_awaited: AtomicBool,
+    /// Number of guards that hurry the compactions.
+    pub(super) waiters: AtomicU64,
     pub(super) full_index: AtomicU64,
     progress: Notify,
 }
@@ -46,9 +47,9 @@ impl CompactionDebt {
         }
     }
 
-    /// Returns true while the apply loop waits. A compaction then runs without pauses, and at the normal priority.
+    /// Returns true while the apply loop or a write waits. A compaction then runs without pauses, and at the normal priority.
     pub(super) fn is_awaited(&self) -> bool {
-        self.is_awaited.load(SeqCst)
+        self.waiters.load(SeqCst) > 0
     }
 
     pub(super) fn is_before(&self, revision: &AtomicI64) -> bool {
@@ -60,7 +61,7 @@ impl CompactionDebt {
 pub(crate) struct AwaitedCompactions<'s>(pub(super) &'s CompactionDebt);
 
 impl AwaitedCompactions<'_> {
-    /// Returns the signal of the next step of the backend thread.
+    /// Returns the signal of the next step of the backend thread. Only the apply loop may wait for it.
     pub(crate) fn progress(&self) -> &Notify {
         &self.0.progress
     }
@@ -68,6 +69,6 @@ impl AwaitedCompactions<'_> {
 
 impl Drop for AwaitedCompactions<'_> {
     fn drop(&mut self) {
-        self.0.is_awaited.store(false, SeqCst);
+        self.0.waiters.fetch_sub(1, SeqCst);
     }
 }

@@ -32,10 +32,10 @@ impl Store {
         self.shared().backend.debt.full_index.store(index, SeqCst);
     }
 
-    /// Hurries the compactions. Only the apply loop may call this method.
+    /// Hurries the compactions.
     pub(crate) fn await_compactions(&self) -> AwaitedCompactions<'_> {
         let shared = self.shared();
-        shared.backend.debt.is_awaited.store(true, SeqCst);
+        shared.backend.debt.waiters.fetch_add(1, SeqCst);
         shared.backend.wake(shared.backend.pending.lock());
         AwaitedCompactions(&shared.backend.debt)
     }
