@@ -104,7 +104,7 @@ pub enum ServerError {
     /// The members of a new cluster have different data.
     #[error(
         "member {other} has different initial data from this member: check that the volumes of both are mounted, or \
-         restore the same snapshot with the same options on all members; see docs/membership.md#restore-a-snapshot"
+         restore the same snapshot on all members, with the same options; see docs/membership.md#restore-a-snapshot"
     )]
     DataDiffers { other: String },
     /// The server for peers could not start.

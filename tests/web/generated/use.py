@@ -35,4 +35,4 @@ assert isinstance(response, models.TxnResponse) and response.succeeded
 
 assert isinstance(acquire_lock.sync("job", client=client, body=File(BytesIO(b"me")), ttl=600), models.AcquiredLock)
 assert acquire_lock.sync("job", client=client, body=File(BytesIO(b"you"))) == "me"
-assert release_lock.sync("job", client=client) == models.ReleasedLock(released=True)
+assert release_lock.sync("job", client=client, force=True) == models.ReleasedLock(released=True)
