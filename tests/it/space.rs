@@ -67,7 +67,7 @@ fn a_full_member_recovers_with_only_deletes_and_compactions() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start_with(dir.path(), &[QUOTA]);
+    let server = Server::start_with(dir.path(), &[QUOTA, "--compact-before-full=false"]);
     let mut client = server.client();
     let member = client.call("/v3/cluster/member/list", &json!({}))["members"][0]["ID"].take();
     let lease = client.call("/v3/lease/grant", &json!({"TTL": 3600}))["ID"].take();

@@ -122,7 +122,7 @@ async fn sends_small_responses_whole_and_tiny_ones_uncompressed() {
 
     let mut client = member.connect().await;
     let head = request(&mut client, "Accept-Encoding: gzip\r\n", r#"{"key":"AA=="}"#).await;
-    assert_eq!((header(&head, "content-encoding"), header(&head, "vary")), (None, None));
+    assert_eq!((header(&head, "content-encoding"), header(&head, "vary")), (None, Some("origin")));
     assert_eq!(header(&head, "content-length"), Some(client.rest().await.len().to_string().as_str()));
     member.stop().await;
 }
