@@ -50,8 +50,10 @@ impl Member {
     }
 
     fn start_with(data_dir: &Path, flags: &[&str]) -> Member {
+        // By default, a put waits for space instead of its refusal. The module `full_history` tests that.
+        let flags = [flags, &["--compact-before-full=false"]].concat();
         // The disk may be full. The member is then alive, but not ready.
-        let server = Server::start_unready(data_dir, flags);
+        let server = Server::start_unready(data_dir, &flags);
         let client = server.client();
         Member { server, client, acknowledged: Vec::new(), next: 0 }
     }
