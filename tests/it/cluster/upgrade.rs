@@ -67,11 +67,11 @@ fn an_upgrade_and_its_rollback_lose_no_acknowledged_write() {
     }
 }
 
-/// Up to 4d680eb, a single member begins at feature level 1.
 #[test]
 #[ignore = "needs a released program: .ci/run upgrade"]
 fn a_hold_outlasts_a_restart_and_ends_with_a_command_that_says_so() {
     const DAY_SECS: u64 = 86_400;
+    const QUOTAS_LEVEL: u64 = 7;
     let mut cluster = Cluster::start_released(1);
     let left = |cluster: &Cluster| cluster.upgrade_status()["hold_left_seconds"].as_u64().unwrap();
     cluster.switch(0, false);
@@ -79,10 +79,16 @@ fn a_hold_outlasts_a_restart_and_ends_with_a_command_that_says_so() {
     cluster.switch(0, false);
     assert!((DAY_SECS / 2..=before).contains(&left(&cluster)));
     assert!(cluster.command(&["status"]).1.contains("the way back to the previous release stays open for 23 h"));
-    for warns in [true, false] {
+    let lacks_quotas = cluster.upgrade_status()["feature_level"].as_u64().unwrap() < QUOTAS_LEVEL;
+    for warns in [lacks_quotas, false] {
         let (code, _, errors) = cluster.command(&["quota", "set", "a/", "--keys", "1"]);
         assert_eq!((code, errors.contains("this ends the way back")), (0, warns), "{errors}");
     }
+    assert_eq!(cluster.upgrade_status()["is_held"], !lacks_quotas);
+    cluster.flags.push("--force-new-cluster".into());
+    cluster.switch(0, false);
+    cluster.wait_for_output(0, "ends the hold of an upgrade");
+    assert_eq!(cluster.upgrade_status()["is_held"], false);
 }
 
 #[test]
