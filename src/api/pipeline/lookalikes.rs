@@ -9,7 +9,7 @@ use crate::{
     error::ApiError,
 };
 
-/// Names of the fields of some reads, and those that people guess for them. In lower case, without separators.
+/// Field names of one kind of read, and common wrong guesses for them, in lower case and without separators.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadNames(&'static str);
 
