@@ -30,7 +30,7 @@ OVERLOADED = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE, HTTP
 PUT = b'{"request_put":{"key":"%s","value":"%s"}}'
 # Size of the data file relative to its values, including history and free pages.
 FILE_FACTOR = 1.15
-# The allowance of docs/sizing.md.
+# The allowance of docs/server.md#disk.
 LOG_BYTES = 2 << 30
 
 

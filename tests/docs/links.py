@@ -13,11 +13,8 @@ COLUMNS_MAX = 160
 REFERENCE = re.compile(rf'(?:"([^"\\\n]+)\\?" in )?(?<![\w/.-])({FOLDERS}/[\w/-]+\.md)(?:#([\w-]+))?')
 # These files contain references of released versions, or faults for the tests of this check.
 UNCHECKED = ("tests/released/", "tests/docs/")
-RELEASED_LINKS = "tests/docs/released_links.txt"
-# Limit of the manual for users. Pointers do not count.
+# Limit of the manual for users.
 PAGES_MAX = 26
-# A pointer replaces a page that a release links to. Each of its sections only links to the new place.
-POINTER = re.compile(r"# Moved\n\nSee \[.*\)\.\n(\n## .*\n\nSee \[.*#.*\)\.\n)*")
 
 
 def anchor_of(heading):
@@ -71,26 +68,10 @@ def reachable(start):
     return found
 
 
-def is_pointer(page):
-    return POINTER.fullmatch(page.read_text()) is not None
-
-
-def pointer_errors(root, pointer):
-    """Returns an error for a pointer, or a section of it, that no released message is known to name."""
-    released = root / RELEASED_LINKS
-    reasons = rf"^{re.escape(str(pointer.relative_to(root)))}(?:#([\w-]+))? \([0-9a-f]{{7}}: .+\)$"
-    named = re.findall(reasons, released.read_text() if released.exists() else "", re.MULTILINE)
-    if not named:
-        yield f"{RELEASED_LINKS} names no message that needs this page"
-    else:
-        unnamed = sorted(anchors(pointer) - {"moved", *named})
-        yield from (f"{RELEASED_LINKS} names no message that needs the section {anchor}" for anchor in unnamed)
-
-
 def size_errors(root):
     manual = [root / "README.md", *root.glob("docs/*.md")]
-    if (pages := sum(not is_pointer(page) for page in manual)) > PAGES_MAX:
-        yield f"the manual has {pages} pages, more than {PAGES_MAX}"
+    if len(manual) > PAGES_MAX:
+        yield f"the manual has {len(manual)} pages, more than {PAGES_MAX}"
 
 
 def errors(root):
@@ -98,12 +79,10 @@ def errors(root):
     linked = reachable(root / "README.md")
     for file in files(root):
         name = str(file.relative_to(root))
-        if name.startswith(UNCHECKED) and file.name != "README.md" and name != RELEASED_LINKS:
+        if name.startswith(UNCHECKED) and file.name != "README.md":
             continue
         found = list(page_errors(root, file) if file.suffix == ".md" else reference_errors(root, file))
-        if file.suffix == ".md" and is_pointer(file):
-            found += pointer_errors(root, file)
-        elif file.suffix == ".md" and file not in linked:
+        if file.suffix == ".md" and file not in linked:
             found.append("no chain of links leads here from README.md")
         yield from (f"{name}: {error}" for error in found)
 

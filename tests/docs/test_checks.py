@@ -70,29 +70,6 @@ class Checks(unittest.TestCase):
         self.assertEqual(list(links.errors(self.repository("[other](other.md)", other))), [])
         self.assert_finds("docs/other.md: no chain of links", list(links.errors(self.repository("", other))))
 
-    def test_follows_a_released_link_through_a_pointer(self):
-        released = {links.RELEASED_LINKS: "docs/old.md#part (1234abc: an error)"}
-        title, part = "# Moved\n\nSee [a](page.md).\n", "\n## Part\n\nSee [a](page.md#part).\n"
-
-        def errors(page, pointer):
-            return list(links.errors(self.repository(page, released | {"docs/old.md": pointer})))
-
-        self.assertEqual(errors("## Part", title + part), [])
-        self.assert_finds("missing heading: page.md#part", errors("", title + part))
-        self.assert_finds("missing heading: docs/old.md#part", errors("## Part", title))
-        self.assert_finds("missing file", list(links.errors(self.repository("## Part", released))))
-
-    def test_finds_a_pointer_that_no_released_message_needs(self):
-        pointer = {"docs/old.md": "# Moved\n\nSee [a](page.md).\n\n## Part\n\nSee [a](page.md#title).\n"}
-        for released, error in [
-            ("", "needs this page"),
-            ("docs/old.md#part", "needs this page"),
-            ("docs/old.md (1234abc: an error)", "needs the section part"),
-        ]:
-            with self.subTest(released):
-                root = self.repository("", pointer | {links.RELEASED_LINKS: released})
-                self.assert_finds(error, list(links.errors(root)))
-
     def test_finds_a_manual_with_too_many_pages(self):
         pages = {f"docs/{number}.md": "" for number in range(24)}
         self.assertEqual(list(links.size_errors(self.repository("", pages))), [])

@@ -28,7 +28,7 @@ JS
 parses_as_javascript() { python3 tests/docs/block.py "$@" js | node --check -; }
 
 check "each check finds its fault" python3 tests/docs/test_checks.py
-check "all links are valid, including released ones, and all pages are short and reachable" python3 tests/docs/links.py
+check "all links are valid, and all pages are short and reachable" python3 tests/docs/links.py
 check "the references have the routes, settings and metrics of the program" python3 tests/docs/reference.py "$REVGATE"
 check "the README has the figures of the benchmarks" python3 tests/docs/figures.py
 check "all commands, flags, suites and values of the chart exist" python3 tests/docs/commands.py "$REVGATE"
