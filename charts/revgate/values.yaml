@@ -39,9 +39,6 @@ toolsImage:
 # -- Members ---------------------------------------------------------------------------------------------------------
 # 1, 3 or 5. Three members tolerate one failure, five tolerate two. Change it with helm upgrade, never with kubectl scale.
 replicaCount: 3
-experimental:
-  # If false, as in the values of chart 0.1, a replicaCount above 1 is refused.
-  cluster: true
 
 # -- Configuration of `revgate serve` --------------------------------------------------------------------------------
 # All values except extraArgs become the configuration file, which each pod keeps in an annotation. A change restarts the pods.

@@ -12,7 +12,7 @@ import yaml
 
 from support import (
     AUTH, BACKUP, CHART, FULLNAME, GUIDES, MANAGED_TLS, MONITORING, MUTUAL_TLS, NAMESPACE, ROOT, ROUTES, S3, SECRET_TLS, cluster,
-    containers, find, merged, objects, pods, check_with_promtool, error_of, settings, helm, notes,
+    config_file, containers, find, merged, objects, pods, check_with_promtool, error_of, settings, helm, notes,
 )
 
 # The oldest and the newest supported version.
@@ -108,6 +108,12 @@ def test_selectors_match_only_members():
     assert services == [f"{FULLNAME}-headless"]
 
 
+def test_only_a_single_member_can_start_in_order():
+    ordered = {"podManagementPolicy": "OrderedReady"}
+    assert find(objects(ordered, cluster(1)), "StatefulSet")["spec"]["podManagementPolicy"] == "OrderedReady"
+    assert "OrderedReady needs replicaCount 1" in error_of(ordered, cluster(3))
+
+
 def test_the_grace_period_exceeds_the_drain_timeout():
     rendered = objects()
     pod = find(rendered, "StatefulSet")["spec"]["template"]["spec"]
@@ -116,7 +122,7 @@ def test_the_grace_period_exceeds_the_drain_timeout():
 
 def test_renders_large_numbers_without_exponent():
     values = {"config": {"quotaBackendBytes": 8589934592, "settings": {"reclaim-free-bytes": 1073741824}}}
-    text = find(objects(values), "ConfigMap", f"{FULLNAME}-config")["data"]["revgate.yaml"]
+    text = config_file(objects(values))
     assert {"quota-backend-bytes: 8589934592", "reclaim-free-bytes: 1073741824"} <= set(text.splitlines())
 
 
@@ -183,6 +189,16 @@ def test_rules_select_only_this_release(tmp_path):
         if "alert" in rule:
             assert rule["annotations"]["runbook_url"] == f"https://wiki.example/revgate#{rule['alert'].lower()}"
             assert "$labels" in rule["annotations"]["description"]
+
+
+@pytest.mark.parametrize("url", ["grafana/runbook.md", "/wiki/revgate"])
+def test_alerts_link_to_a_relative_runbook_url(url):
+    rendered = objects({"metrics": {"prometheusRule": {"enabled": True, "runbookUrl": url}}})
+    groups = find(rendered, "PrometheusRule")["spec"]["groups"]
+    alerts = [rule for group in groups for rule in group["rules"] if "alert" in rule]
+    assert alerts
+    for rule in alerts:
+        assert rule["annotations"]["runbook_url"] == f"{url}#{rule['alert'].lower()}"
 
 
 def test_alerts_contain_the_runbook_if_it_has_no_url():

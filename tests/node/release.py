@@ -112,8 +112,8 @@ def install_open(flags: str = "") -> str:
 
 def released_chart(commit: str) -> str:
     """Unpacks the chart of a release, and returns its path."""
-    shell(f"mkdir old; git -C {ROOT} archive {commit} charts grafana | tar -x -C old")
-    return "old/charts/revgate"
+    shell(f"mkdir {commit}; git -C {ROOT} archive {commit} charts grafana | tar -x -C {commit}")
+    return f"{commit}/charts/revgate"
 
 
 def versions() -> set[str]:

@@ -19,6 +19,8 @@ NAMESPACE = "platform"
 KUBECTL, HELM = (f"{program} --namespace {NAMESPACE}" for program in ("kubectl", "helm"))
 HOST = f"shop-store.{NAMESPACE}.svc.cluster.local"
 USER = 1000680000
+# The last commit whose chart ignores global values.
+CHART_1_0 = "b2cb5cd"
 IDS = {"runAsUser", "runAsGroup", "fsGroup"}
 IMAGES = {f"registry.example/revgate:{TAG}", "registry.example/curlimages/curl:8.11.1"}
 QUICK = {
@@ -184,13 +186,14 @@ def test_the_jobs_and_a_restore_work_under_an_assigned_user(images):
     assert images == IMAGES
 
 
-def test_a_release_of_chart_1_0_keeps_the_images_that_the_global_registry_lacks():
-    chart = released_chart(os.environ["LEVEL_8_RELEASE"])
+def test_a_release_of_chart_1_0_upgrades_only_through_1_2_and_keeps_the_images_that_the_global_registry_lacks():
     values = {"global": {"imageRegistry": "empty.example"}, "image": {"tag": TAG}}
     Path("values.yaml").write_text(json.dumps(QUICK | values))
     # The current image serves an open store only with the variable, which that chart does not set.
     variable = "extraEnv[0].name=REVGATE_ALLOW_ANONYMOUS,extraEnv[0].value=true"
-    shell(f"helm install kv {chart} --values values.yaml --set-string '{variable}' --wait")
+    shell(f"helm install kv {released_chart(CHART_1_0)} --values values.yaml --set-string '{variable}' --wait")
+    assert "starts from 1.2" in shell(f"helm upgrade kv charts/revgate --reuse-values {OPEN}", succeeds=False)
+    shell(f"helm upgrade kv {released_chart(os.environ['LAST_RELEASE'])} --reuse-values --wait")
     for _ in range(2):
         assert "keeps its images" in shell(f"helm upgrade kv charts/revgate --reuse-values {OPEN} --wait")
         assert "empty.example" not in shell("helm get manifest kv; helm get hooks kv")

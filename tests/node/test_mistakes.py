@@ -29,12 +29,11 @@ ONE = "--set replicaCount=1"
 
 
 def test_the_released_chart_upgrades_in_place_and_a_bad_setting_costs_one_member():
-    chart = kv.released_chart(os.environ["LEVEL_7_RELEASE"])
-    install("--set image.tag=released,terminationGracePeriodSeconds=20", chart=chart)
+    install("--set terminationGracePeriodSeconds=20", chart=kv.released_chart(os.environ["LAST_RELEASE"]))
     put("kept")
-    ids = kv.member_ids()
-    for tag in ("released", kv.TAG):
-        kv.break_last_pod(kv.OPEN)
+    ids, [released] = kv.member_ids(), kv.versions()
+    for tag in (released, kv.TAG):
+        kv.break_last_pod(f"{kv.OPEN} --set image.tag={released}")
         shell(f"kubectl delete pod {NAMES[0]}")
         assert keys(0) == {"kept"}
         until(lambda: all(map(kv.is_ready, kv.pods()[:2])), "the other pods are ready")
@@ -48,8 +47,7 @@ def test_the_released_chart_upgrades_in_place_and_a_bad_setting_costs_one_member
             settle()
             shell("helm rollback kv")
         with load.step("back to the released chart"):
-            # The job of that chart has no resources, so the quota of the namespace refuses it.
-            shell("helm rollback kv 1 --no-hooks")
+            shell("helm rollback kv 1")
     assert kv.member_ids() == ids
 
 

@@ -3,7 +3,7 @@
 # containers as processes. Both forms run all tests.
 source "$(dirname "$0")/../../lib.sh"
 
-readonly TESTS=291
+readonly TESTS=296
 readonly WORKERS=(--numprocesses 2 --dist loadfile --max-worker-restart 0)
 
 have curl curl && have openssl openssl && test_environment || skip "curl, openssl or the Python packages are not available here"

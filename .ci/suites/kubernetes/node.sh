@@ -19,7 +19,6 @@ conda_tool kubelet kubernetes-server=1.34.3 && conda_tool kubectl kubernetes-cli
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     conda_tool rclone rclone=1.73.3 && conda_tool prometheus prometheus=2.34.0 && conda_tool minio minio-server=2025.01.20 &&
         ETCD=$(.ci/fetch-etcd) || skip "rclone, Prometheus, MinIO or etcd is not available here"
-    build_release "$LEVEL_7_RELEASE"
     build_release "$LAST_RELEASE"
 fi
 end_of_setup
@@ -46,14 +45,13 @@ install -D -m 644 tests/node/nginx.conf "$WORK/nginx/etc/nginx/nginx.conf"
 install -d -m 1777 "$WORK/nginx/tmp"
 IMAGE_FILES="$WORK/nginx" IMAGE_USER=101 node image nginxinc/nginx-unprivileged:stable "$TOOL_DIR/nginx/usr/sbin/nginx"
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
-    node image revgate:released "revgate=$TOOL_DIR/bin/revgate-$LEVEL_7_RELEASE"
     node image rclone/rclone:1.73.3 rclone busybox
     node image etcd:upstream "etcd=$ETCD"
 fi
 
 # The tests run on the node, where the names of services work.
-variables=(ON_NODE=1 PYTHONDONTWRITEBYTECODE=1 "PYTHONPATH=$PYTHONPATH" "ETCD=${ETCD:-}" "LEVEL_7_RELEASE=$LEVEL_7_RELEASE"
-    "LEVEL_8_RELEASE=$LEVEL_8_RELEASE" "LAST_RELEASE=$LAST_RELEASE" "NODE_RELEASE_FILES=${NODE_RELEASE_FILES:-}"
+variables=(ON_NODE=1 PYTHONDONTWRITEBYTECODE=1 "PYTHONPATH=$PYTHONPATH" "ETCD=${ETCD:-}"
+    "LAST_RELEASE=$LAST_RELEASE" "NODE_RELEASE_FILES=${NODE_RELEASE_FILES:-}"
     "IMAGE_TAG=$IMAGE_TAG" "CAMPAIGN_SEED=${CAMPAIGN_SEED:-1}" "CAMPAIGN_ROUNDS=${CAMPAIGN_ROUNDS:-100}")
 echo "exec $(printf '%q ' tests/node/node.sh exec "$NODE" env "${variables[@]}" "$PYTHON") \"\$@\"" >"$WORK/python"
 chmod +x "$WORK/python"

@@ -1,4 +1,4 @@
-{{/* The audience of service accounts, or nothing if they are off. The reused values of an earlier chart lack the section. */}}
+{{/* The audience of service accounts, or nothing if they are off. Reused values can lack the section. */}}
 {{- define "revgate.audience" -}}
 {{- if (.Values.auth.serviceAccounts).enabled }}{{ .Values.auth.serviceAccounts.audience | default "revgate" }}{{ end -}}
 {{- end -}}

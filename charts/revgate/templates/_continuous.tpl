@@ -1,7 +1,4 @@
-{{/*
-The values of continuousBackup with all defaults, as YAML. After helm upgrade --reuse-values from an earlier chart, Helm
-provides only the values that the operator has set.
-*/}}
+{{/* The values of continuousBackup with all defaults, as YAML. Reused values can lack the section, or parts of it. */}}
 {{- define "revgate.continuous" -}}
 {{- $s3 := dict "endpoint" "" "region" "" "existingSecret" "" "metadataService" false "caSecret" "" "egressTo" list -}}
 {{- $defaults := dict "url" "" "retention" "" "recipients" list "existingClaim" "" "s3" $s3 -}}

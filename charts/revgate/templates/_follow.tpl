@@ -1,7 +1,4 @@
-{{/*
-The values of follow with all defaults, as YAML. After helm upgrade --reuse-values from an earlier chart, Helm provides only
-the values that the operator has set.
-*/}}
+{{/* The values of follow with all defaults, as YAML. Reused values can lack the section, or parts of it. */}}
 {{- define "revgate.follow" -}}
 {{- $defaults := dict "endpoints" list "readOnly" false "tlsSecret" "" "clientCertificate" false "userSecret" "" "egressTo" list -}}
 {{- mergeOverwrite $defaults (deepCopy (.Values.follow | default dict)) | toYaml -}}

@@ -146,8 +146,6 @@ break gRPC, and "grpc" would break WebSocket.
 {{- end -}}
 {{- end -}}
 
-{{- define "revgate.configName" -}}{{ include "revgate.fullname" . }}-config{{- end -}}
-
 {{/* Options of revgate that have their own chart value. */}}
 {{- define "revgate.configOwn" -}}
 {{- with .Values.config -}}
@@ -246,12 +244,16 @@ httpGet:
     {{- if .Values.tls.client.clientCertAuth }} --cert /etc/revgate/jobs-tls/tls.crt --key /etc/revgate/jobs-tls/tls.key{{ end }}"
   {{- else }}""{{ end }}
 {{- if .Values.auth.enabled }}
+{{ include "revgate.rootPasswordEnv" . }}
+{{- end }}
+{{- end -}}
+
+{{- define "revgate.rootPasswordEnv" -}}
 - name: ROOT_PASSWORD
   valueFrom:
     secretKeyRef:
       name: {{ include "revgate.authSecretName" . }}
       key: {{ .Values.auth.existingSecretKey }}
-{{- end }}
 {{- end -}}
 
 {{/* Start of scripts that use curl. */}}

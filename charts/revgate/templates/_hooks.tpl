@@ -13,11 +13,11 @@ hook() {
     echo "$2 on member $1: $answer"
     [ "$status" = 200 ]
 }
-# Tries the kept members until one succeeds, or until the deadline. An earlier image has no hooks.
+# Tries the kept members until one succeeds, or until the deadline.
 hook_any() {
     while true; do
         for number in $kept; do
-            if hook "$number" "$@"; then return; elif [ "$status" = 404 ]; then return 1; fi
+            if hook "$number" "$@"; then return; fi
         done
         [ "$(date +%s)" -lt "$deadline" ] || return 1
         sleep 1
@@ -44,7 +44,6 @@ volumeMounts:
   - name: peer-tls
     mountPath: /etc/revgate/peer
     readOnly: true
-  {{- include "revgate.jobMounts" . | nindent 2 }}
 {{- end -}}
 
 {{/* Volumes of that container. A rollback runs before the secrets of its revision exist again. */}}
@@ -54,5 +53,4 @@ volumeMounts:
     secretName: {{ include "revgate.peerSecretName" . }}
     defaultMode: 0440
     optional: true
-{{- include "revgate.jobVolumes" . | replace "  secret:\n" "  secret:\n    optional: true\n" }}
 {{- end -}}

@@ -1,4 +1,4 @@
-{{/* The values of jobs with all defaults, as YAML. helm upgrade --reuse-values from chart 0.2 provides none. */}}
+{{/* The values of jobs with all defaults, as YAML. Reused values can lack the section. */}}
 {{- define "revgate.jobs" -}}
 {{- $jobs := deepCopy (.Values.jobs | default dict) -}}
 {{- $resources := dict "requests" (dict "cpu" "50m" "memory" "32Mi") "limits" (dict "cpu" "1" "memory" "256Mi") -}}

@@ -134,7 +134,6 @@ spec:
             configMapKeyRef:
               name: {{ $fullname }}-members
               key: force-new-cluster
-        # These are variables, because an earlier image refuses an unknown flag.
         - name: REVGATE_PEER_HOOKS
           value: "true"
         {{- if not (hasKey .Values.config.settings "quorum-wait") }}

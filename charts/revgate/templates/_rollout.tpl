@@ -3,6 +3,16 @@
 {{- max 0 (sub .Values.terminationGracePeriodSeconds (add 5 .Values.config.drainTimeoutSeconds (include "revgate.shutdownDelaySeconds" .))) -}}
 {{- end -}}
 
+{{/* Refuses to skip 1.2, because older members cannot share a cluster with this version. commonLabels can replace the label. */}}
+{{- define "revgate.validateInstalledVersion" -}}
+{{- $label := "app.kubernetes.io/version" -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "revgate.fullname" .) -}}
+{{- $version := dig "metadata" "labels" $label "" $installed -}}
+{{- if and (has $version (list "0.1.0" "1.0.0" "1.1.0")) (not (hasKey .Values.commonLabels $label)) -}}
+{{- fail (printf "the installed release has the chart of revgate %s, but an upgrade to %s starts from 1.2. Upgrade to the chart and the image of 1.2 first." $version .Chart.AppVersion) -}}
+{{- end -}}
+{{- end -}}
+
 {{/*
 Refuses a rollout that would take the quorum. Kubernetes replaces the pods from the highest number down, and waits only for
 pods with a higher number. Parameters: root, checksum (of the pod template).
@@ -41,16 +51,11 @@ pods with a higher number. Parameters: root, checksum (of the pod template).
 {{- if and .Values.auth.enabled (not (include "revgate.followUrls" .)) }}true{{ end -}}
 {{- end -}}
 
-{{/* Refuses to drop auth.enabled, which a forgotten --reuse-values does too. Chart 0.2 has only the secret as a sign. */}}
+{{/* Refuses to drop auth.enabled, which a forgotten --reuse-values does too. */}}
 {{- define "revgate.validateAuthStays" -}}
 {{- $fullname := include "revgate.fullname" . -}}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $fullname -}}
-{{- $secret := lookup "v1" "Secret" .Release.Namespace (printf "%s-auth" $fullname) -}}
-{{- $hasSecret := eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $secret) .Release.Name -}}
-{{- if .Values.auth.enabled -}}
-{{- else if and $installed $hasSecret (not (dig "spec" "template" "metadata" "annotations" "checksum/pod" "" $installed)) -}}
-{{- fail "auth.enabled is false, but the installed release has authentication. Keep the values of auth in the upgrade to this chart." -}}
-{{- else if dig "metadata" "annotations" "revgate/auth" "" $installed -}}
+{{- if and (not .Values.auth.enabled) (dig "metadata" "annotations" "revgate/auth" "" $installed) -}}
 {{- fail (printf "auth.enabled is false, but the installed release has authentication. Keep the values of auth. To open the store to all clients, first run `revgate auth disable --user root` and `kubectl -n %s annotate statefulset %s revgate/auth-`, and then set auth.allowAnonymous=true." .Release.Namespace $fullname) -}}
 {{- end -}}
 {{- end -}}

@@ -1,20 +1,11 @@
 {{/* Checks combinations of values. values.schema.json checks single values. Each error says what to change. */}}
 {{- define "revgate.validate" -}}
 {{- include "revgate.validateDependency" . -}}
+{{- include "revgate.validateInstalledVersion" . -}}
 {{- $client := .Values.tls.client -}}
 {{- $peer := .Values.tls.peer -}}
-{{- if gt (int .Values.replicaCount) 1 -}}
-{{- if not (dig "cluster" true (.Values.experimental | default dict)) -}}
-{{- fail (printf "replicaCount is %d, but experimental.cluster is false, which allows only one member. Remove experimental.cluster, or set replicaCount to 1." (int .Values.replicaCount)) -}}
-{{- end -}}
-{{- if eq (toString .Values.podManagementPolicy) "OrderedReady" -}}
+{{- if and (gt (int .Values.replicaCount) 1) (eq (toString .Values.podManagementPolicy) "OrderedReady") -}}
 {{- fail "podManagementPolicy OrderedReady needs replicaCount 1: no member becomes ready without the others, so all pods must start together. Set it to Parallel. If the release is installed, first delete its StatefulSet with --cascade=orphan." -}}
-{{- end -}}
-{{- end -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "revgate.fullname" .) -}}
-{{- if and (gt (int $.Values.replicaCount) 1) (not (contains "--peer-cert-file" (toJson .spec.template.spec.containers))) -}}
-{{- fail "the installed member has no peer TLS, so new members cannot join it. Upgrade with replicaCount=1 first, then scale up." -}}
-{{- end -}}
 {{- end -}}
 {{- if and $peer.existingSecret $peer.certManager.enabled -}}
 {{- fail "tls.peer.existingSecret and tls.peer.certManager.enabled are both set. Remove one of them." -}}

@@ -61,4 +61,5 @@ spec:
           {{- end }}
       volumes:
         {{- include "revgate.hookVolumes" . | nindent 8 }}
+        {{- include "revgate.jobVolumes" . | nindent 8 }}
 {{- end }}

@@ -20,12 +20,12 @@ spec:
         - name: roles
           {{- include "revgate.hookContainer" . | nindent 10 }}
           env:
-            {{- include "revgate.curlEnv" . | nindent 12 }}
+            {{- include "revgate.rootPasswordEnv" . | nindent 12 }}
             {{- include "revgate.rolesEnv" . | nindent 12 }}
           args:
             - |
               {{- include "revgate.hookScript" . | nindent 14 }}
-              # Members may be starting, or may still have an earlier image.
+              # Members may still be starting.
               insist() {
                   while sleep 1; do
                       for number in $kept; do

@@ -27,19 +27,21 @@ spec:
       containers:
         - name: rollback
           {{- include "revgate.hookContainer" $ | nindent 10 }}
+          {{- if eq $phase "post" }}
           env:
-            {{- include "revgate.curlEnv" $ | replace "secretKeyRef:\n" "secretKeyRef:\n      optional: true\n" | nindent 12 }}
-            {{- if and (eq $phase "post") $.Values.quotas }}
+            {{- if $hasAuth }}
+            {{- include "revgate.rootPasswordEnv" $ | replace "secretKeyRef:\n" "secretKeyRef:\n      optional: true\n" | nindent 12 }}
+            {{- end }}
+            {{- if $.Values.quotas }}
             - name: QUOTAS
               value: {{ toJson $.Values.quotas | replace "$" "$$" | quote }}
             {{- end }}
-            {{- if and (eq $phase "post") (include "revgate.audience" $) }}
+            {{- if include "revgate.audience" $ }}
             {{- include "revgate.rolesEnv" $ | nindent 12 }}
             {{- end }}
+          {{- end }}
           args:
             - |
-              {{- include "revgate.curlScript" $ | nindent 14 }}
-              set +eu
               {{- include "revgate.hookScript" $ | nindent 14 }}
               {{- if eq $phase "pre" }}
               {{- if not $.Values.auth.enabled }}
@@ -47,20 +49,9 @@ spec:
                   hook "$number" disable-auth || [ "$status" != 503 ] || hook "$number" disable-auth
               done
               {{- end }}
-              # Members with an earlier image accept a removal only on the client port.
-              retain_as_client() {
-                  ENDPOINT={{ include "revgate.scheme" $ }}://$(host 0):2379
-                  token={{ if $.Values.auth.enabled }}$(log_in){{ end }}
-                  members=$(call -H "Authorization: $token" "$ENDPOINT/v3/cluster/member/list" -d '{}') || return 1
-                  surplus='.*"ID":"\([0-9]*\)".*/{{ include "revgate.fullname" $ }}-[{{ $.Values.replicaCount }}-9]\..*'
-                  for id in $(echo "$members" | tr '{' '\n' | sed -n "s|$surplus|\1|p"); do
-                      call -H "Authorization: $token" "$ENDPOINT/v3/cluster/member/remove" -d "{\"ID\":\"$id\"}" || return 1
-                  done
-              }
               deadline=0
               if drain; then deadline=$(($(date +%s) + 40)); fi
               hook_any retain "$(for number in $kept; do echo "https://$(host "$number"):2380"; done)" ||
-                  { [ "$status" = 404 ] && retain_as_client; } ||
                   echo "WARNING: surplus members may remain. If the pods do not become ready, upgrade to the previous replicaCount."
               {{- else }}
               deadline=$(($(date +%s) + 40))

@@ -15,7 +15,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ include "revgate.headlessName" . }}
-  {{- /* The value is missing after helm upgrade --reuse-values from chart 0.2.0. */}}
+  {{- /* Reused values can lack this one. */}}
   podManagementPolicy: {{ .Values.podManagementPolicy | default "Parallel" }}
   minReadySeconds: {{ .Values.minReadySeconds }}
   updateStrategy:
