@@ -26,10 +26,6 @@ IMAGE_TAG=$(sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml)
 export IMAGE_TAG
 
 export LAST_RELEASE=8086ecc
-# The last release with feature level 8, and with chart 1.0.
-export LEVEL_8_RELEASE=b2cb5cd
-# The last release with feature level 7, and with chart 0.2.
-export LEVEL_7_RELEASE=4d680eb
 
 # Builds TOOL_DIR/bin/revgate-COMMIT from the history of the repository, unless it exists.
 # build_release COMMIT

@@ -34,7 +34,7 @@ def find_tools():
     directories = [path for pattern in TOOL_DIRECTORIES for path in TOOLS.glob(pattern)]
     extend_variable("PATH", [*directories, Path(sys.executable).parent])
     [etcd] = re.findall(r"etcd/server/v3 v([\d.]+)", (TESTS / "etcd/go.mod").read_text())
-    [release] = re.findall(r"export LEVEL_8_RELEASE=(\w+)", (ROOT / ".ci/lib.sh").read_text())
+    [release] = re.findall(r"export LAST_RELEASE=(\w+)", (ROOT / ".ci/lib.sh").read_text())
     for variable, path in {
         "ETCD": f"bin/etcd-{etcd}",
         "ETCDUTL": "bin/etcdutl",

@@ -1,7 +1,4 @@
-"""The six applications. Each client repeats `session`, and `check` gives the outcomes to the model at the end.
-
-Without `has_new_calls`, a session uses only the calls of feature level 8.
-"""
+"""The six applications. Each client repeats `session`, and `check` gives the outcomes to the model at the end."""
 
 import itertools
 import json
@@ -32,19 +29,14 @@ async def keep_registered(user: User, name: str) -> None:
                 user.lifetimes.missing(name, reply.sent, reply.received, reply.body)
                 exists = False
             continue
-        if user.has_new_calls and user.chance(3):
+        if user.chance(3):
             reply = await user.transact([{"put": name, "value": "up", "ttl": TTL}])
         else:
-            reply = await user.request("PUT", f"/kv/{name}?ttl={TTL}", "up", refusals=lease_ended(user))
+            reply = await user.request("PUT", f"/kv/{name}?ttl={TTL}", "up")
         if reply.outcome != DONE:
             return
         exists = True
         user.lifetimes.confirm(name, reply.sent, reply.received, reply.json()["revision"])
-
-
-def lease_ended(user: User) -> tuple[int, ...]:
-    """Returns the status of a call whose lease ends between its commands. From level 9 on, it has only one command."""
-    return () if user.has_new_calls else (404,)
 
 
 class Application:
@@ -92,11 +84,11 @@ class Queue(Application):
         jobs = listing.json()["results"][0]["keys"] if listing.outcome == DONE else []
         if jobs:
             job, amount = user.random.choice(jobs), next(self.taken.amounts)
-            steps = [{"delete": job["key"]}] + [{"add": self.taken.key, "value": amount}] * user.has_new_calls
+            steps = [{"delete": job["key"]}, {"add": self.taken.key, "value": amount}]
             reply = await user.transact(steps, [has_jobs, {"key": job["key"], "revision": job["revision"]}])
             self.takes.append((job["key"], reply.outcome))
             self.taken.outcomes[amount] = reply.outcome
-            if reply.outcome == DONE and user.has_new_calls:
+            if reply.outcome == DONE:
                 self.taken.sums[amount] = int(reply.json()["results"][1]["value"])
         if len(jobs) < self.BACKLOG:
             name = f"{JOBS}{next(user.campaign.serials)}"
@@ -115,14 +107,14 @@ class Election(Application):
 
     async def session(self, user: User) -> None:
         lock = f"{LOCKS}/{user.number // self.CLIENTS_PER_LOCK}"
-        with user.new_name("holder" if user.has_new_calls else "former") as name:
-            lead = self.lead_by_socket if user.has_new_calls and user.chance(3) else self.lead_by_requests
+        with user.new_name("holder") as name:
+            lead = self.lead_by_socket if user.chance(3) else self.lead_by_requests
             await lead(user, lock, name)
 
     async def lead_by_requests(self, user: User, lock: str, name: str) -> None:
         if not (fence := await self.acquire(user, lock, name)):
             return
-        if user.has_new_calls and user.rarely("repeated claim", 10):
+        if user.rarely("repeated claim", 10):
             if not (fence := self.continued(user, name, fence, await self.acquire(user, lock, name))):
                 return
         await self.work(user, lock, name, fence)
@@ -134,10 +126,9 @@ class Election(Application):
             await self.write(user, lock, name, fence)
 
     async def acquire(self, user: User, lock: str, name: str) -> dict | None:
-        claim = f"&claim={claim_of(name)}" if user.has_new_calls else ""
-        for _ in range(ATTEMPTS if claim else 1):
+        for _ in range(ATTEMPTS):
             # The key of a waiter can expire while its member is paused, and a cut request can overtake its repetition.
-            path = f"/lock/{lock}?ttl={TTL}&wait=600{claim}"
+            path = f"/lock/{lock}?ttl={TTL}&wait=600&claim={claim_of(name)}"
             reply = await user.request("PUT", path, name, refusals=(400, 404, 409))
             if reply.outcome == DONE:
                 fence = {field: reply.json()[field] for field in ("key", "revision")}
@@ -195,12 +186,7 @@ class Limiter(Application):
 
     async def session(self, user: User) -> None:
         key, count = f"{RATES}/{user.random.randrange(self.KEYS)}", None
-        if not user.has_new_calls:
-            reply = await user.request("POST", f"/kv/{key}?add=1", header="If-Match: *", refusals=(404, 412))
-            if reply.status == 412:
-                count, path = 1, f"/kv/{key}?ttl={TTL}"
-                reply = await user.request("PUT", path, "1", header="If-None-Match: *", refusals=(404, 412))
-        elif user.chance(3):
+        if user.chance(3):
             reply = await user.transact([{"add": key, "value": 1, "ttl": TTL}])
             if reply.outcome == DONE:
                 [entry] = reply.json()["results"]
@@ -220,11 +206,7 @@ class Limiter(Application):
 class Presence(Application):
     async def session(self, user: User) -> None:
         with user.new_name(f"{EXPIRING}/online") as name:
-            if user.has_new_calls:
-                return await self.stay_online(user, name)
-            await keep_registered(user, name)
-            user.lifetimes.withdraw(name)
-            await user.request("DELETE", f"/kv/{name}")
+            await self.stay_online(user, name)
 
     async def stay_online(self, user: User, name: str) -> None:
         path = f"/kv/{name}"

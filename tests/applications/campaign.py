@@ -50,8 +50,11 @@ def entry_of(record: Record) -> Entry:
 
 
 class Campaign:
-    def __init__(self, cluster: Cluster, size: Size, has_new_calls: bool) -> None:
-        self.cluster, self.size, self.seed, self.has_new_calls = cluster, size, SEED, has_new_calls
+    # True if the script must last until a socket has ended its key.
+    AWAITS_CLOSE = True
+
+    def __init__(self, cluster: Cluster, size: Size) -> None:
+        self.cluster, self.size, self.seed = cluster, size, SEED
         self.random, self.serials = random.Random(SEED), itertools.count()
         self.findings = model.Findings()
         self.lifetimes = model.Lifetimes(self.findings, size.slack)
@@ -60,8 +63,6 @@ class Campaign:
         self.statuses, self.events, self.samples = defaultdict(Counter), Counter(), []
         self.allowed, self.may_continue, self.is_ending = 2 * size.lead, asyncio.Event(), False
         self.term, self.keys, self.leases, self.audited = 0, [], set(), 0.0
-        # Below level 9, the key of a lost waiter and the leases of rewritten keys stay. An upgrade excuses them.
-        self.excuses_former_waiters, self.excused_leases = False, set()
 
     def populate(self) -> tuple[dict, list]:
         """Returns the applications by name, and their clients."""
@@ -111,7 +112,6 @@ class Campaign:
 
     async def serve(self, user: User) -> None:
         while not self.is_ending:
-            user.has_new_calls = self.has_new_calls
             if self.progress_of(user.application) < self.allowed:
                 await self.applications[user.application].session(user)
             else:
@@ -126,11 +126,7 @@ class Campaign:
             self.lifetimes.restart_all(monotonic())
         entries = [entry_of(Record.of(kv)) for kv in found.get("kvs", [])]
         for entry, lateness in self.lifetimes.audit(entries, sent, monotonic()).items():
-            if self.excuses_former_waiters and entry.name.startswith("former/"):
-                may_stay = self.lifetimes.used.get(entry.name, 0) + TTL > sent
-            else:
-                may_stay = self.lifetimes.is_in_time(entry, lateness)
-            if not may_stay:
+            if not self.lifetimes.is_in_time(entry, lateness):
                 # A dead key would block its lock, and with it the campaign.
                 await asyncio.to_thread(store.delete, entry.key)
         self.keys, self.leases, self.audited = entries, await asyncio.to_thread(store.leases), sent
@@ -154,18 +150,18 @@ class Campaign:
         await self.next_audit()
         await self.until(lambda: not self.keys, "all keys have expired")
         deadline = monotonic() + TTL + self.size.slack
-        while (left := self.leases - self.excused_leases) and monotonic() < deadline:
+        while self.leases and monotonic() < deadline:
             with contextlib.suppress(RequestFailed):
                 await asyncio.to_thread(lambda: self.store().delete(STATUS))
             await self.next_audit()
-        self.findings.require(not left, "leases were left behind", f"{len(left)} leases")
+        self.findings.require(not self.leases, "leases were left behind", f"{len(self.leases)} leases")
 
     async def play(self, script) -> None:
         async with asyncio.TaskGroup() as tasks:
             auditor = tasks.create_task(self.keep_auditing())
             clients = [tasks.create_task(self.serve(user)) for user in self.users]
             await script(self)
-            if self.has_new_calls:
+            if self.AWAITS_CLOSE:
                 await self.until(lambda: self.events["key ended by a close"], "a close ends a key before its TTL")
             self.is_ending = True
             self.may_continue.set()

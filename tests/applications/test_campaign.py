@@ -7,7 +7,7 @@ import os
 import model
 from applications import JOBS, LOCKS
 from campaign import IS_LONG, LONG, OPERATIONS, SHORT, Campaign, run_round
-from cluster import REVGATE, Cluster, wait_for_level
+from cluster import REVGATE, Cluster
 from kit.client import Client, put_op
 
 STEPS_PER_TXN = 128
@@ -21,14 +21,13 @@ def age(store: Client, folder: str, keys: int) -> None:
 
 
 def test_faults(tmp_path):
-    goal, has_new_calls = OPERATIONS, not os.environ.get("APPLICATIONS_LEVEL_8")
+    goal = OPERATIONS
 
     def campaign_in(name: str) -> Campaign:
         (tmp_path / name).mkdir()
         cluster = clusters.enter_context(contextlib.closing(Cluster(REVGATE, tmp_path / name)))
         cluster.start()
-        wait_for_level(cluster.members, 9 if has_new_calls else 8)
-        return Campaign(cluster, LONG if IS_LONG else SHORT, has_new_calls)
+        return Campaign(cluster, LONG if IS_LONG else SHORT)
 
     async def long_script(aged: Campaign) -> None:
         tenth = goal // 10

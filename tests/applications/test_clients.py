@@ -10,7 +10,7 @@ import model
 from caller import Caller
 from campaign import IS_LONG, OPERATIONS, SHORT, Campaign, run_round
 from client_applications import APPLICATIONS, EVENTS
-from cluster import REVGATE, Cluster, wait_for_level
+from cluster import REVGATE, Cluster
 from kit.client import ALL_KEYS, Client, b64, until
 from kit.launcher import Process, reserve_port
 from model import DONE
@@ -34,10 +34,12 @@ if IS_LONG:
 
 
 class ClientCampaign(Campaign):
+    AWAITS_CLOSE = False
+
     def __init__(self, cluster: Cluster, bridges: dict[str, Bridge], token_file: Path, proxy: Process) -> None:
         self.bridges, self.proxy = bridges, proxy
         self.token_file, self.writes, self.views = token_file, {}, defaultdict(list)
-        super().__init__(cluster, SIZE, has_new_calls=False)
+        super().__init__(cluster, SIZE)
 
     def populate(self) -> tuple[dict, list]:
         applications, callers = {}, []
@@ -148,7 +150,6 @@ def test_installed_clients(tmp_path):
         tokens = f"--auth-token=jwt,sign-method=HS256,priv-key={secret},ttl={TOKEN_SECONDS}s"
         with contextlib.closing(Cluster(REVGATE, tmp_path, f"--cors={origin}", tokens, "--bcrypt-cost=4")) as cluster:
             cluster.start()
-            wait_for_level(cluster.members, 9)
             enable_authentication(Client(cluster.members[0].port))
             nginx = start_proxy(stack, tmp_path, cluster.members, "nginx")
             ClientCampaign(cluster, bridges, tmp_path / "token", nginx).run(script)

@@ -5,7 +5,7 @@ import json
 import os
 
 import pytest
-from cluster import REVGATE, run, wait_for_level
+from cluster import REVGATE, run
 from kit.client import LONG_TTL, Client, Record, until
 from kit.launcher import Member
 from websockets.sync.client import connect
@@ -39,7 +39,7 @@ def fill(store: Client, folder: str, ttl: int) -> int:
 
 
 def start_filled(source: Member) -> Client:
-    wait_for_level([source.run()], 9)
+    source.run()
     store = Client(source.port)
     if any("--backup-url" in flag for flag in source.command):
         until(lambda: store.metric("revgate_backup_snapshot_timestamp_seconds"), "the backup has a snapshot")
@@ -85,7 +85,7 @@ def test_restore_from_the_backup(member, tmp_path):
     for revision, flags in ((middle, [f"--revision={middle}"]), (last, [])):
         copy = member(f"restored-{revision}", REVGATE, "serve")
         run(REVGATE, "backup", "restore", url, "--keep-revision", *flags, *copy.identity())
-        wait_for_level([copy.run()], 9)
+        copy.run()
         check_copy(Client(copy.port), revision, states[revision])
 
 
@@ -105,6 +105,5 @@ def test_snapshot_in_etcd_and_revgate(member, tmp_path):
     for copy, tool, flags in ((etcd, os.environ["ETCDUTL"], []), (revgate, REVGATE, ["--keep-revision"])):
         run(tool, "snapshot", "restore", path, *flags, *copy.identity())
         copy.run()
-    wait_for_level([revgate], 9)
     for copy in (etcd, revgate):
         check_copy(Client(copy.port), revision, store.records(revision=revision), is_revgate=copy is revgate)

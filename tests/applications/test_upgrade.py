@@ -1,4 +1,4 @@
-"""An upgrade from the release with feature level 8, its rollback, and the upgrade again, under the campaign."""
+"""An upgrade from the last release, its rollback, and the upgrade again, under the campaign."""
 
 import asyncio
 import contextlib
@@ -7,9 +7,8 @@ import signal
 
 from campaign import FAULTS, IS_LONG, SHORT, Campaign
 from cluster import REVGATE, Cluster, feature_level, run, wait_for_level
-from kit.client import Client, refusal
 
-RELEASE = os.environ["RELEASE"]
+RELEASE, RELEASE_LEVEL = os.environ["RELEASE"], 10
 
 
 def test_upgrade_and_rollback(tmp_path):
@@ -21,10 +20,7 @@ def test_upgrade_and_rollback(tmp_path):
         await campaign.reach(campaign.progress() + step)
 
     def check_hold(members) -> None:
-        for member in members:
-            error = refusal(Client(member.port).request, "POST", "/kv/refused?add=1&ttl=60")
-            assert error and error.status in (400, 503), f"{member.name} accepts a call of level 9 during the hold"
-            assert feature_level(member) == 8
+        assert [feature_level(member) for member in members] == [RELEASE_LEVEL] * len(members)
 
     async def script(campaign: Campaign) -> None:
         members = campaign.cluster.members
@@ -37,17 +33,11 @@ def test_upgrade_and_rollback(tmp_path):
         await asyncio.to_thread(
             run, REVGATE, "upgrade", "finish", f"--endpoint={members[0].url}", "--command-timeout=60s"
         )
-        await asyncio.to_thread(wait_for_level, members, 9)
-        campaign.has_new_calls = True
-        await campaign.until(lambda: all(user.has_new_calls for user in campaign.users), "all use the new calls")
-        await campaign.next_audit()
-        campaign.excused_leases = campaign.leases
+        await asyncio.to_thread(wait_for_level, members, RELEASE_LEVEL + 1)
         await advance(campaign)
         await advance(campaign, has_fault=True)
 
     with contextlib.closing(Cluster(RELEASE, tmp_path)) as cluster:
         cluster.start()
-        wait_for_level(cluster.members, 8)
-        campaign = Campaign(cluster, SHORT, has_new_calls=False)
-        campaign.excuses_former_waiters = True
-        campaign.run(script)
+        wait_for_level(cluster.members, RELEASE_LEVEL)
+        Campaign(cluster, SHORT).run(script)

@@ -73,7 +73,6 @@ class User:
         self.random = random.Random(f"{campaign.seed} {application} {number}")
         self.lifetimes, self.findings = campaign.lifetimes, campaign.findings
         self.connection: Connection | None = None
-        self.has_new_calls = False
 
     def chance(self, one_in: int) -> bool:
         return self.random.random() * one_in < 1
@@ -148,7 +147,7 @@ class Hold:
             self.user.findings.require(error.response.status_code == 503, "a handshake was refused", (url, error))
             return await asyncio.sleep(RETRY_SECONDS, False)
         # A killed member can end the connection at any step. Before the request is sent, that is `ConnectionClosed`.
-        except (OSError, websockets.InvalidMessage, websockets.ConnectionClosed):
+        except OSError, websockets.InvalidMessage, websockets.ConnectionClosed:
             return await asyncio.sleep(RETRY_SECONDS, False)
         return await self.write(self.name)
 

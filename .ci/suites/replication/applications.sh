@@ -7,17 +7,16 @@
 # APPLICATIONS_CLIENTS names another directory than clients/, such as a copy with a planted defect.
 # APPLICATIONS_SEED selects the faults, and APPLICATIONS_OPERATIONS sets the operations of each application.
 # APPLICATIONS_AGED=N begins with N deleted keys in the queue and in one lock.
-# APPLICATIONS_LEVEL_8=1 uses only the calls of feature level 8, so that REVGATE can be an older release.
 source "$(dirname "$0")/../../lib.sh"
 
 test_environment || skip "pytest is not available here"
 have chromium chromium && have node nodejs && have npm npm || skip "Chromium or Node.js is not available here"
 ETCD=$(.ci/fetch-etcd) && etcd_tool etcdutl || skip "etcd is not available here"
 unpacked_packages proxies nginx haproxy liblua5.3-0 libopentracing-c-wrapper0 libopentracing1 || skip "nginx is not available here"
-build_release "$LEVEL_8_RELEASE"
+build_release "$LAST_RELEASE"
 end_of_setup
 
-export REVGATE ETCD ETCDUTL="$TOOL_DIR/bin/etcdutl" RELEASE="$TOOL_DIR/bin/revgate-$LEVEL_8_RELEASE"
+export REVGATE ETCD ETCDUTL="$TOOL_DIR/bin/etcdutl" RELEASE="$TOOL_DIR/bin/revgate-$LAST_RELEASE"
 export PATH="$TOOL_DIR/proxies/usr/sbin:$PATH"
 export APPLICATIONS_SEED=${APPLICATIONS_SEED:-0}
 
