@@ -13,10 +13,6 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-// Names of an earlier release.
-#[doc(hidden)]
-pub use self::BackgroundThread as Helper;
-
 /// Added to the nice value of a background thread. The scheduler then gives it about a tenth of the weight of the other
 /// threads.
 const NICENESS_STEPS: i32 = 10;
@@ -25,7 +21,7 @@ const NICENESS_STEPS: i32 = 10;
 ///
 /// # Errors
 /// The system cannot start another thread.
-pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     thread::Builder::new().name(name.into()).spawn(move || {
         lower_priority();
         work();
@@ -36,7 +32,7 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Joi
 ///
 /// A thread cannot lower its own priority for one task, because the system does not let it raise the priority again.
 #[derive(Debug)]
-pub struct BackgroundThread {
+pub(crate) struct BackgroundThread {
     /// `None` when the thread should end. The channel has no capacity, because the sender waits for the task anyway.
     work: Option<mpsc::SyncSender<Work>>,
     thread: Option<JoinHandle<()>>,
@@ -49,14 +45,14 @@ impl BackgroundThread {
     ///
     /// # Errors
     /// The system cannot start another thread.
-    pub fn start(name: &str) -> io::Result<BackgroundThread> {
+    pub(crate) fn start(name: &str) -> io::Result<BackgroundThread> {
         let (work, received) = mpsc::sync_channel::<Work>(0);
         let thread = spawn(name, move || received.into_iter().for_each(|work| work()))?;
         Ok(BackgroundThread { work: Some(work), thread: Some(thread) })
     }
 
     /// Runs `work` on the thread and waits for the result. If `work` panics, the panic continues in the caller.
-    pub fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+    pub(crate) fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         const IS_RUNNING: &str = "the thread runs until this handle is dropped, even if work panics";
         let (sender, done) = mpsc::sync_channel(1);
         let work = move || {
@@ -82,12 +78,12 @@ impl Drop for BackgroundThread {
 }
 
 /// Returns the number of background threads that may run at once: half the number of processors, at least one.
-pub fn threads_max() -> usize {
+pub(crate) fn threads_max() -> usize {
     (thread::available_parallelism().map_or(1, usize::from) / 2).max(1)
 }
 
 /// Lowers the priority of the calling thread permanently.
-pub fn lower_priority() {
+pub(crate) fn lower_priority() {
     static REPORTED: Once = Once::new();
     if let Err(error) = lower() {
         REPORTED.call_once(|| tracing::debug!(%error, "failed to lower the priority of background threads"));

@@ -1,19 +1,20 @@
 //! Source of time for leases and timers. They use a [`Clock`] and never the system's clock directly, so that tests can
 //! control the time.
 
+#[cfg(test)]
+mod manual;
 mod timekeeper;
 #[cfg(test)]
 pub(crate) mod watchdog;
 
-use std::{
-    sync::atomic::{AtomicU64, Ordering},
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+#[cfg(test)]
+pub(crate) use self::manual::ManualClock;
 pub(crate) use self::timekeeper::{DOUBT_MILLIS_MAX, Reading, SourcedTime, TimeSource, Timekeeper, Witness};
 
 /// A source of time.
-pub trait Clock: Send + Sync + 'static {
+pub(crate) trait Clock: Send + Sync + 'static {
     /// Returns the time since an arbitrary fixed point. It never decreases.
     fn monotonic(&self) -> Duration;
     /// Returns the time since the Unix epoch, according to the system's clock.
@@ -22,13 +23,13 @@ pub trait Clock: Send + Sync + 'static {
 
 /// The system's clocks.
 #[derive(Debug)]
-pub struct SystemClock {
+pub(crate) struct SystemClock {
     start: Instant,
 }
 
 impl SystemClock {
     /// Creates a clock that starts at zero now.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { start: Instant::now() }
     }
 }
@@ -47,28 +48,5 @@ impl Clock for SystemClock {
     fn unix_time(&self) -> Duration {
         // A system clock before 1970 reads as the epoch. Ids made from it stay unique because of their random part.
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
-    }
-}
-
-/// A clock for tests that only moves when [`advance`](ManualClock::advance) is called.
-#[derive(Debug, Default)]
-pub struct ManualClock {
-    now_nanos: AtomicU64,
-}
-
-impl ManualClock {
-    /// Moves the clock forward.
-    pub fn advance(&self, by: Duration) {
-        self.now_nanos.fetch_add(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX), Ordering::SeqCst);
-    }
-}
-
-impl Clock for ManualClock {
-    fn monotonic(&self) -> Duration {
-        Duration::from_nanos(self.now_nanos.load(Ordering::SeqCst))
-    }
-
-    fn unix_time(&self) -> Duration {
-        self.monotonic()
     }
 }

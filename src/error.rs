@@ -12,22 +12,21 @@ macro_rules! codes {
         /// A gRPC status code.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[repr(u8)]
-        #[allow(missing_docs, reason = "the names are gRPC's")]
-        pub enum Code {
+        pub(crate) enum Code {
             $($code = $number,)*
         }
 
         impl Code {
             /// All codes, ordered by number.
-            pub const ALL: [Code; 17] = [$(Code::$code),*];
+            pub(crate) const ALL: [Code; 17] = [$(Code::$code),*];
 
             /// Returns the name of the code, as in the `grpc_code` label of metrics.
-            pub fn name(self) -> &'static str {
+            pub(crate) fn name(self) -> &'static str {
                 match self { $(Code::$code => $name,)* }
             }
 
             /// Returns the HTTP status of the code, as grpc-gateway v2 maps it.
-            pub fn http_status(self) -> u16 {
+            pub(crate) fn http_status(self) -> u16 {
                 match self { $(Code::$code => $http_status,)* }
             }
         }
@@ -56,20 +55,19 @@ codes! {
 
 impl Code {
     /// Returns the number that is sent to clients.
-    pub fn number(self) -> u8 {
+    pub(crate) fn number(self) -> u8 {
         self as u8
     }
 
     /// Returns the reason phrase of the HTTP status. Errors in streams contain it as `http_status`.
-    pub fn http_status_text(self) -> &'static str {
+    pub(crate) fn http_status_text(self) -> &'static str {
         StatusCode::from_u16(self.http_status()).ok().and_then(|status| status.canonical_reason()).unwrap_or_default()
     }
 }
 
 /// An error that a client can get. The `Display` text is sent to the client.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[allow(missing_docs, reason = "the error texts describe the variants")]
-pub enum ApiError {
+pub(crate) enum ApiError {
     #[error("etcdserver: key is not provided")]
     KeyNotProvided,
     /// `ignore_value` or `ignore_lease` is set for a missing key, or an operation of a transaction is empty.
@@ -396,7 +394,7 @@ impl ApiError {
     }
 
     /// Returns the HTTP status of the error. This is the status of its code, except where HTTP has a more specific one.
-    pub fn http_status(&self) -> u16 {
+    pub(crate) fn http_status(&self) -> u16 {
         match self {
             ApiError::PageExpired { .. } => 410,
             ApiError::CredentialsMissing => 401,
@@ -408,7 +406,7 @@ impl ApiError {
     ///
     /// etcd returns some errors without a code, so clients get Unknown (HTTP 500), as for internal errors. revgate
     /// returns a specific code for each of them.
-    pub fn code(&self) -> Code {
+    pub(crate) fn code(&self) -> Code {
         match self {
             ApiError::KeyNotProvided
             | ApiError::KeyNotFound

@@ -6,5 +6,5 @@ use std::process::ExitCode;
 compile_error!("a panic in a front end must unwind, or one client could end the member");
 
 fn main() -> ExitCode {
-    revgate::cli::run()
+    revgate::run()
 }

@@ -19,12 +19,12 @@ use prometheus::{
 };
 
 use self::factory::Factory;
-pub use self::{
+pub(crate) use self::{
     factory::Detail,
     ranges::{RangeDurations, RangeTimer},
     stages::{Stage, StageTimes, WriteStages},
     time::Time,
-    timed::{Running, Timed},
+    timed::Timed,
     window::Recent,
 };
 
@@ -34,17 +34,16 @@ macro_rules! metrics {
     ($($field:ident: $type:ty = $create:ident($($argument:expr),*);)*) => {
         /// Handles of all metrics of one server.
         #[derive(Clone, Debug)]
-        #[allow(missing_docs, reason = "the help texts describe the metrics")]
-        pub struct Metrics {
+        pub(crate) struct Metrics {
             registry: Registry,
             /// Clock that measures durations.
-            pub time: Time,
-            $(pub $field: $type,)*
+            pub(crate) time: Time,
+            $(pub(crate) $field: $type,)*
         }
 
         impl Metrics {
             /// Creates a registry that uses the clock `time` and contains the metrics of `detail`.
-            pub fn with(time: Time, detail: Detail) -> Self {
+            pub(crate) fn with(time: Time, detail: Detail) -> Self {
                 let factory = Factory::new(time, detail);
                 Self { $($field: factory.$create($($argument),*),)* time: factory.time, registry: factory.registry }
             }
@@ -399,7 +398,7 @@ metrics! {
 
 impl Metrics {
     /// Creates a registry with all metrics, including those of the process.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         // Nearly every fixture with threads creates metrics.
         #[cfg(test)]
         crate::clock::watchdog::arm();
@@ -408,7 +407,7 @@ impl Metrics {
 
     /// Returns all metrics in Prometheus' text format 0.0.4. A histogram with labels appears after its first value,
     /// because most kinds of calls are never made, and each has about 20 series.
-    pub fn render(&self) -> Result<Vec<u8>, prometheus::Error> {
+    pub(crate) fn render(&self) -> Result<Vec<u8>, prometheus::Error> {
         let mut families = self.registry.gather();
         for family in families.iter_mut().filter(|family| family.get_field_type() == MetricType::HISTOGRAM) {
             let histograms = family.mut_metric();

@@ -6,12 +6,10 @@
 //! - `instructions --update` counts all operations, and writes `limits.txt`.
 //! - `instructions --run NAME` repeats an operation. valgrind runs this command.
 //!
-//! Only instructions that the calling thread executes within [`counted`] are counted, except in [`REQUESTS`].
+//! Only instructions that the calling thread executes within `counted` are counted, except in [`REQUESTS`].
 
 #![allow(clippy::unwrap_used, reason = "a benchmark stops at the first error")]
 
-mod engine;
-mod json;
 mod requests;
 
 use std::{
@@ -21,23 +19,7 @@ use std::{
     process::{Command, ExitCode},
 };
 
-/// Prepares an operation, and runs it several times, each time in [`counted`]. Returns the number of repetitions.
-type Operation = fn(&Path) -> u64;
-
-const OPERATIONS: [(&str, Operation); 12] = [
-    ("json-read-put", json::read_put),
-    ("json-read-range", json::read_range),
-    ("json-read-txn", json::read_txn),
-    ("json-write-range-of-500", json::write_range),
-    ("json-write-event", json::write_event),
-    ("apply-put", engine::apply_put),
-    ("store-get", engine::store_get),
-    ("index-look-up", engine::index_look_up),
-    ("index-insert", engine::index_insert),
-    ("bolt-get", engine::bolt_get),
-    ("bolt-commit-of-1000", engine::bolt_commit),
-    ("wal-encode-batch-of-64", engine::wal_encode),
-];
+use revgate::testing::instructions::{OPERATIONS, Operation};
 
 /// Names of whole requests, with their methods.
 const REQUESTS: [(&str, &str); 2] = [("kv-get", "GET"), ("kv-put", "PUT")];
@@ -66,12 +48,6 @@ fn main() -> ExitCode {
         }
     }
     ExitCode::SUCCESS
-}
-
-/// Runs `work` and counts its instructions. valgrind finds this function by its name.
-#[inline(never)]
-pub(crate) fn counted<T>(mut work: impl FnMut() -> T) -> T {
-    std::hint::black_box(work())
 }
 
 fn names() -> impl Iterator<Item = &'static str> {

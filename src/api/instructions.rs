@@ -17,7 +17,7 @@ use crate::{
 ///
 /// # Errors
 /// The text is malformed.
-pub fn read_put(text: &[u8]) -> Result<pb::PutRequest, ApiError> {
+pub(crate) fn read_put(text: &[u8]) -> Result<pb::PutRequest, ApiError> {
     mapping::read(text)
 }
 
@@ -25,7 +25,7 @@ pub fn read_put(text: &[u8]) -> Result<pb::PutRequest, ApiError> {
 ///
 /// # Errors
 /// The text is malformed.
-pub fn read_range(text: &[u8]) -> Result<pb::RangeRequest, ApiError> {
+pub(crate) fn read_range(text: &[u8]) -> Result<pb::RangeRequest, ApiError> {
     mapping::read(text)
 }
 
@@ -33,12 +33,15 @@ pub fn read_range(text: &[u8]) -> Result<pb::RangeRequest, ApiError> {
 ///
 /// # Errors
 /// The text is malformed.
-pub fn read_txn(text: &[u8]) -> Result<pb::TxnRequest, ApiError> {
+pub(crate) fn read_txn(text: &[u8]) -> Result<pb::TxnRequest, ApiError> {
     mapping::read(text)
 }
 
 /// Writes the response to a range, pair by pair.
-pub fn write_range<'a>(header: &pb::ResponseHeader, pairs: impl ExactSizeIterator<Item = KeyValueRef<'a>>) -> Vec<u8> {
+pub(crate) fn write_range<'a>(
+    header: &pb::ResponseHeader,
+    pairs: impl ExactSizeIterator<Item = KeyValueRef<'a>>,
+) -> Vec<u8> {
     let count = i64::try_from(pairs.len()).unwrap_or(i64::MAX);
     let mut writer = RangeWriter::json(*header);
     pairs.for_each(|pair| writer.pair(pair));
@@ -46,7 +49,7 @@ pub fn write_range<'a>(header: &pb::ResponseHeader, pairs: impl ExactSizeIterato
 }
 
 /// Writes a watch response up to the end of its only event.
-pub fn write_event(response: &pb::WatchResponse, kv: &mvccpb::KeyValue) -> Vec<u8> {
+pub(crate) fn write_event(response: &pb::WatchResponse, kv: &mvccpb::KeyValue) -> Vec<u8> {
     let mut out = stream_messages::events_head(response, 0);
     mvccpb::Event { kv: Some(kv.clone()), ..mvccpb::Event::default() }.write(&mut out);
     out

@@ -14,12 +14,10 @@ mod codec;
 mod connection;
 mod console;
 #[cfg(any(test, fuzzing))]
-#[doc(hidden)]
 pub mod fuzz;
 mod grpc;
 #[cfg(feature = "instructions")]
-#[doc(hidden)]
-pub mod instructions;
+pub(crate) mod instructions;
 mod json;
 mod kv;
 mod net;
@@ -63,7 +61,7 @@ use self::{
     routing::accept::{Listener, accept},
     telemetry::record::CallLog,
 };
-pub use self::{
+pub(crate) use self::{
     net::{
         listener::{ListenSocket, Protocols, Serves},
         tls::Tls,
@@ -72,7 +70,7 @@ pub use self::{
     peer::PeerServer,
     telemetry::trace::{Tracing, TracingError},
 };
-pub use crate::client::tls::{ClientTls, TlsError};
+pub(crate) use crate::client::tls::{ClientTls, TlsError};
 // Formats that the command line shares with the API.
 pub(crate) use self::{
     codec::{
@@ -87,42 +85,18 @@ pub(crate) use self::{
     pipeline::call::WARNING_HEADER,
     request::options::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT},
 };
-use crate::{
-    config::{CONNECTIONS_MAX_DEFAULT, SlowRequestLog, Transport},
-    input::format_bytes,
-    memory::Use,
-    metrics::Metrics,
-    service::Services,
-    task,
-};
-
-/// Settings of the API server.
-#[derive(Debug)]
-pub struct HttpOptions {
-    /// Largest encoded request, in bytes (etcd's max-request-bytes).
-    pub request_bytes_max: usize,
-    /// Maximum number of connections at once.
-    pub connections_max: usize,
-    /// Settings for client connections. The TLS files in these settings are ignored, because the field `tls` holds the
-    /// loaded certificates.
-    pub transport: Transport,
-    /// Selects the calls that are logged.
-    pub request_log: SlowRequestLog,
-    /// Trace exporter; `None` if tracing is off.
-    pub tracing: Option<Tracing>,
-    /// Certificates, for the listeners that need them.
-    pub tls: Option<Tls>,
-}
+use crate::{config::Settings, input::format_bytes, memory::Use, metrics::Metrics, service::Services, task};
 
 /// A listener that is already bound.
 #[derive(Debug)]
-pub struct HttpListener {
+pub(crate) struct HttpListener {
     /// The socket.
-    pub socket: ListenSocket,
+    pub(crate) socket: ListenSocket,
     /// Accepts connections with TLS, without TLS, or both.
-    pub protocols: Protocols,
+    pub(crate) protocols: Protocols,
     /// Routes that the listener serves.
-    pub serves: Serves,
+    pub(crate) serves: Serves,
+    pub(crate) requests: ClientRequests,
 }
 
 /// Maximum number of connections at once to the metrics listeners. These have their own limit, so probes get through
@@ -134,9 +108,8 @@ const REQUEST_SHARE_MAX: u64 = 4;
 
 /// The running API server.
 #[derive(Debug)]
-pub struct HttpServer {
+pub(crate) struct HttpServer {
     addresses: Vec<SocketAddr>,
-    metrics_addresses: Vec<SocketAddr>,
     api: Arc<Api>,
     accepting: CancellationToken,
     /// Stops accepting connections if the server is dropped without `drain`.
@@ -150,61 +123,53 @@ impl HttpServer {
     ///
     /// # Errors
     /// A listener cannot be used, a TLS listener has no certificate, or a thread cannot be started.
-    pub fn start(
+    pub(crate) fn start(
         listeners: Vec<HttpListener>,
-        options: HttpOptions,
+        settings: &Settings,
+        tls: Option<Tls>,
+        tracing: Option<Tracing>,
         services: Services,
         metrics: Metrics,
     ) -> io::Result<HttpServer> {
-        let listeners = listeners.into_iter().map(|listener| (listener, ClientRequests::All)).collect();
-        let is_explicit = options.connections_max != CONNECTIONS_MAX_DEFAULT;
-        HttpServer::start_with(listeners, options, (None, is_explicit), services, metrics)
-    }
-
-    /// Like [`HttpServer::start`], with the requests of each listener, and the limit of streams on a connection.
-    /// An explicit limit of connections applies even if they do not fit into the memory.
-    pub(crate) fn start_with(
-        listeners: Vec<(HttpListener, ClientRequests)>,
-        options: HttpOptions,
-        (streams_max, is_limit_explicit): (Option<u32>, bool),
-        services: Services,
-        metrics: Metrics,
-    ) -> io::Result<HttpServer> {
-        let tls = options.tls.map(Arc::new);
-        let (mut addresses, mut metrics_addresses) = (Vec::new(), Vec::new());
+        let (tls, is_limit_explicit) = (tls.map(Arc::new), settings.is_connections_max_given);
+        let mut addresses = Vec::new();
         let mut bound = Vec::new();
         let certificates = || {
             let missing = || io::Error::new(io::ErrorKind::InvalidInput, "TLS needs a certificate and its key");
             tls.clone().ok_or_else(missing)
         };
-        for (HttpListener { socket, protocols, serves }, requests) in listeners {
+        for HttpListener { socket, protocols, serves, requests } in listeners {
             let accepts = match protocols {
                 Protocols::Plain => Accepts::Plain,
                 Protocols::Tls => Accepts::Tls(certificates()?),
                 Protocols::Both => Accepts::Both(certificates()?),
             };
-            if let ListenSocket::Tcp(socket) = &socket {
-                match serves {
-                    Serves::Everything => addresses.push(socket.local_addr()?),
-                    Serves::Metrics => metrics_addresses.push(socket.local_addr()?),
-                }
+            if let (ListenSocket::Tcp(socket), Serves::Everything) = (&socket, serves) {
+                addresses.push(socket.local_addr()?);
             }
             bound.push((Acceptor::new(socket)?, accepts, serves, requests));
         }
-        let call_log = CallLog::new(&options.request_log, options.tracing);
-        let api = Api::new(services, metrics, options.request_bytes_max, streams_max, &options.transport, call_log)?;
+        let call_log = CallLog::new(&settings.request_log, tracing);
+        let api = Api::new(
+            services,
+            metrics,
+            settings.request_bytes_max,
+            settings.streams_max,
+            &settings.transport,
+            call_log,
+        )?;
         let api = Arc::new(api);
         let accepting = CancellationToken::new();
         let workers = Workers::start()?;
         let client_routes = workers.pool().for_each_thread(|| routing::table::for_clients(&api));
         let metrics_routes = workers.pool().for_each_thread(|| routing::table::for_metrics(&api));
-        let wanted = ConnectionLimits { clients: options.connections_max, metrics: METRICS_CONNECTIONS_MAX };
+        let wanted = ConnectionLimits { clients: settings.connections_max, metrics: METRICS_CONNECTIONS_MAX };
         let limits = ConnectionLimits::within_process_limit(wanted, peer::FILE_DESCRIPTORS, api.services.has_peers());
         api.services.core.limits.allow_connections(limits.clients);
         let of_clients = Arc::new(Connections::new(limits.clients, is_limit_explicit));
         // Probes and scrapes never wait for memory. The reserve covers their few connections.
         let of_metrics = Arc::new(Connections::new(limits.metrics, true));
-        let explicit_connections = is_limit_explicit.then_some(options.connections_max);
+        let explicit_connections = is_limit_explicit.then_some(settings.connections_max);
         warn_of_flags_beyond_memory(&api, explicit_connections, tls.is_some());
         let shed = shedding::run(Arc::clone(&api), Arc::clone(&of_clients));
         api.tasks.spawn(accepting.clone().run_until_cancelled_owned(shed).map(drop).boxed());
@@ -222,11 +187,11 @@ impl HttpServer {
             task::spawn(accepting.clone().run_until_cancelled_owned(tls.follow_files()).map(drop));
         }
         let closes = accepting.clone().drop_guard();
-        Ok(HttpServer { addresses, metrics_addresses, api, accepting, _closes: closes, workers })
+        Ok(HttpServer { addresses, api, accepting, _closes: closes, workers })
     }
 
     /// Returns the TCP addresses of the listeners for clients. Port 0 is replaced by the actual port.
-    pub fn addresses(&self) -> &[SocketAddr] {
+    pub(crate) fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
@@ -235,18 +200,13 @@ impl HttpServer {
         Arc::downgrade(&self.api)
     }
 
-    /// Returns the TCP addresses of the listeners for metrics. Port 0 is replaced by the actual port.
-    pub fn metrics_addresses(&self) -> &[SocketAddr] {
-        &self.metrics_addresses
-    }
-
     /// Stops accepting connections, waits for requests in flight, and ends streams cleanly, with a close frame or a
     /// last chunk. Watches end after they have delivered all acknowledged writes. Closes connections that are still
     /// open after `within`.
     ///
     /// Returns the worker threads. Cleanup for interrupted calls, such as leaving the queue of a lock, may still run on
     /// these threads, and is aborted if they are dropped.
-    pub async fn drain(self, within: Duration) -> Workers {
+    pub(crate) async fn drain(self, within: Duration) -> Workers {
         self.accepting.cancel();
         self.api.calls.close();
         self.api.shutting_down.cancel();

@@ -36,7 +36,7 @@ pub(super) enum Origin {
 
 /// Alarms raised in the cluster. Thread-safe, shared with `service`.
 #[derive(Debug, Default)]
-pub struct Alarms {
+pub(crate) struct Alarms {
     /// Origins by alarm type and member ID.
     raised: RwLock<BTreeMap<(i32, u64), Origin>>,
     // Cached because every command checks these two alarms.
@@ -46,13 +46,13 @@ pub struct Alarms {
 
 impl Alarms {
     /// Creates an empty set of alarms.
-    pub fn new() -> Alarms {
+    pub(crate) fn new() -> Alarms {
         Alarms::default()
     }
 
     /// Replaces all alarms with the key-value pairs of the bucket `alarm`. Fails without a change if a key cannot be
     /// decoded.
-    pub fn restore(&self, stored: &[(Bytes, Bytes)]) -> Result<(), String> {
+    pub(crate) fn restore(&self, stored: &[(Bytes, Bytes)]) -> Result<(), String> {
         let mut raised = BTreeMap::new();
         for (key, value) in stored {
             let alarm = AlarmMember::decode(key.clone()).map_err(|error| format!("an alarm is damaged: {error}"))?;
@@ -65,17 +65,17 @@ impl Alarms {
     }
 
     /// Checks that a key of the bucket `alarm` can be decoded.
-    pub fn check_record(key: &[u8]) -> Result<(), String> {
+    pub(crate) fn check_record(key: &[u8]) -> Result<(), String> {
         Alarms::new().restore(&[(Bytes::copy_from_slice(key), Bytes::new())])
     }
 
     /// Returns all alarms, ordered by type and member ID.
-    pub fn list(&self) -> Vec<AlarmMember> {
+    pub(crate) fn list(&self) -> Vec<AlarmMember> {
         self.raised.read().keys().copied().map(message).collect()
     }
 
     /// Returns true if an alarm of this type is raised for any member. [`AlarmType::None`] stands for all types.
-    pub fn is_raised(&self, alarm: AlarmType) -> bool {
+    pub(crate) fn is_raised(&self, alarm: AlarmType) -> bool {
         match alarm {
             AlarmType::None => !self.raised.read().is_empty(),
             AlarmType::Nospace => self.no_space.load(Ordering::Acquire),
@@ -84,12 +84,12 @@ impl Alarms {
     }
 
     /// Returns true if the alarm is raised for the member `member_id`.
-    pub fn is_raised_by(&self, member_id: u64, alarm: AlarmType) -> bool {
+    pub(crate) fn is_raised_by(&self, member_id: u64, alarm: AlarmType) -> bool {
         self.raised.read().contains_key(&(alarm as i32, member_id))
     }
 
     /// Returns true if the member raised the alarm itself, so that it may disarm it once the cause is gone.
-    pub fn is_own(&self, member_id: u64, alarm: AlarmType) -> bool {
+    pub(crate) fn is_own(&self, member_id: u64, alarm: AlarmType) -> bool {
         self.raised.read().get(&(alarm as i32, member_id)) == Some(&Origin::Member)
     }
 

@@ -31,7 +31,7 @@ use super::{
 use crate::{
     auth::Identity,
     clock::{Clock, SourcedTime},
-    config::{Config, QUOTA_DEFAULT_BYTES},
+    config::{QUOTA_DEFAULT_BYTES, Settings},
     error::ApiError,
     members::{FEATURE_LEVEL, Feature, Members, NewMember},
     memory::{RESPONSES_BYTES_MAX, SMALL_WRITE_RESPONSE_BYTES},
@@ -50,7 +50,7 @@ use crate::{
 
 /// Applies committed log entries in order, on one thread.
 #[derive(Debug)]
-pub struct Applier {
+pub(crate) struct Applier {
     state: ReplicatedState,
     metrics: ApplyMetrics,
     time: Time,
@@ -70,7 +70,7 @@ pub struct Applier {
 
 impl Applier {
     /// Creates an applier that continues after the last entry in the backend file.
-    pub fn new(state: ReplicatedState, config: &Config, metrics: &Metrics) -> Applier {
+    pub(crate) fn new(state: ReplicatedState, config: &Settings, metrics: &Metrics) -> Applier {
         state.store.set_gaps_below(state.members.follow.gaps_below());
         Applier {
             metrics: ApplyMetrics::new(config.warning_apply_duration, &state, metrics),
@@ -90,7 +90,7 @@ impl Applier {
     }
 
     /// Returns the position of the last applied entry.
-    pub fn position(&self) -> LogPosition {
+    pub(crate) fn position(&self) -> LogPosition {
         self.position
     }
 
@@ -100,7 +100,7 @@ impl Applier {
     }
 
     /// Returns the member list.
-    pub fn members(&self) -> &Arc<Members> {
+    pub(crate) fn members(&self) -> &Arc<Members> {
         &self.state.members
     }
 
@@ -109,7 +109,7 @@ impl Applier {
     }
 
     /// Sets the member list to the Raft membership of the entry that is applied next.
-    pub fn set_membership(&mut self, all: &BTreeMap<u64, NewMember>, voters: &BTreeSet<u64>) {
+    pub(crate) fn set_membership(&mut self, all: &BTreeMap<u64, NewMember>, voters: &BTreeSet<u64>) {
         self.state.store.stage(self.state.members.set_membership(all, voters));
         // Each member disarms only its own alarm, so a removed member's alarm would block writes forever.
         let ReplicatedState { alarms, members, store, .. } = &self.state;
@@ -133,7 +133,7 @@ impl Applier {
     }
 
     /// Returns the time spent on passing changes to the watch hub since the last call.
-    pub fn take_notify_time(&mut self) -> Duration {
+    pub(crate) fn take_notify_time(&mut self) -> Duration {
         std::mem::take(&mut self.notify_time)
     }
 
@@ -159,7 +159,12 @@ impl Applier {
     ///
     /// # Errors
     /// Fails if a record is damaged. The state is then incomplete, and the member must stop.
-    pub fn install(&mut self, mut file: Replacement, records: SnapshotRecords, done: Callback) -> Result<(), String> {
+    pub(crate) fn install(
+        &mut self,
+        mut file: Replacement,
+        records: SnapshotRecords,
+        done: Callback,
+    ) -> Result<(), String> {
         // The permissions come first, so that no client reads new data with old permissions.
         records.restore(&self.state, &mut file)?;
         self.metrics.set_auth_revision(&self.state);
@@ -185,7 +190,7 @@ impl Applier {
     /// Applies the commands of one log entry in order, and returns one outcome per command. Returns no outcomes for an
     /// entry at or below [`Applier::position`], because it is already applied. A refused command is an outcome, not an
     /// error. If `is_awaited` is false, no client waits for the outcomes, and they contain no keys or values.
-    pub fn apply(
+    pub(crate) fn apply(
         &mut self,
         position: LogPosition,
         commands: &[InternalRaftRequest],
@@ -370,7 +375,7 @@ impl Applier {
     /// Deletes a range of any size in one revision.
     fn delete_all(&mut self, request: &DeleteRangeRequest) -> Result<Applied, Failure> {
         let mut write = self.state.store.write();
-        let deleted = write.delete_range(&range_of_delete(request), false)?.deleted;
+        let deleted = write.delete_range(&range_of_delete(request))?;
         let response = DeleteRangeResponse { header: header(write.revision()), deleted, prev_kvs: Vec::new() };
         let changes = write.end();
         self.publish(changes);
@@ -443,7 +448,7 @@ impl Applier {
         let (keys, is_done) = self.state.lessor.first_keys(request.id, keys_max, bytes_max)?;
         let mut write = self.state.store.write();
         for key in keys {
-            write.delete_range(&KeyRange::Single(key), false)?;
+            write.delete_range(&KeyRange::Single(key))?;
         }
         let changes = write.end();
         if !is_done {

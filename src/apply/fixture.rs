@@ -2,17 +2,22 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::Path,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use super::{Alarms, Applied, Applier, ApplyFatal, ReplicatedState};
 use crate::{
     auth::{AuthStore, SimpleTokens, Tokens},
     bolt,
     clock::{Clock, SystemClock},
-    config::{AUTH_TOKEN_TTL_DEFAULT, AuthTokens, AutoCompaction, Config},
+    config::{AUTH_TOKEN_TTL_DEFAULT, Settings},
     disk::Disk,
     error::ApiError,
     lease::Lessor,
+    lease::StoredLeases,
     members::{Member, Members},
     metrics::Metrics,
     mvcc::{LogPosition, MvccError, Store, StoreOptions, buckets},
@@ -46,9 +51,10 @@ pub(crate) fn open_state_with_clock(
     let options = bolt::Options { map_bytes_max: 1 << 30 };
     let db = bolt::Db::open(disk, &dir.join("db"), &options)?;
     let options = StoreOptions { commit_interval: Duration::from_secs(3600), ..StoreOptions::default() };
-    let (store, restored) = Store::open(db, options, metrics)?;
+    let (store, restored) = Store::open(db, None, options, metrics)?;
     let lessor = Arc::new(Lessor::new(clock.clone()));
-    lessor.restore(&store.bucket_pairs(buckets::LEASE)?, restored.lease_attachments).unwrap();
+    let leases = StoredLeases::read(|visit| store.visit_pairs(buckets::LEASE, visit))?.unwrap();
+    lessor.replace(leases, || restored.lease_attachments);
     let alarms = Arc::new(Alarms::new());
     alarms.restore(&store.bucket_pairs(buckets::ALARM)?).unwrap();
     let member = Member {
@@ -61,6 +67,7 @@ pub(crate) fn open_state_with_clock(
     let members = Arc::new(Members::new(CLUSTER_ID, MEMBER_ID, vec![member]));
     let options = HubOptions {
         stream_bytes_max: 1 << 20,
+        borrowed_bytes_max: 0,
         progress_interval: Duration::from_secs(600),
         catch_up_revisions_max: 1000,
         catch_up_bytes_max: 1 << 20,
@@ -73,44 +80,33 @@ pub(crate) fn open_state_with_clock(
 }
 
 /// Returns a configuration for tests, with a quota in bytes and mostly etcd's defaults.
-pub(crate) fn config(quota_backend_bytes: i64) -> Config {
-    Config {
-        name: "default".into(),
-        data_dir: "unused".into(),
+pub(crate) fn config(quota_backend_bytes: i64) -> Settings {
+    // Parsing the flags takes longer than most tests.
+    static DEFAULTS: LazyLock<Settings> = LazyLock::new(|| Settings::from_flags(["--data-dir=unused"]).unwrap());
+    Settings {
         listen_client_urls: Vec::new(),
-        listen_metrics_urls: Vec::new(),
         transport: Default::default(),
-        advertise_client_urls: Vec::new(),
         peers: Default::default(),
         initial_cluster: [("default".into(), Vec::new())].into(),
-        initial_cluster_token: "etcd-cluster".into(),
         snapshot_count: 10_000,
         snapshot_catchup_entries: 5_000,
         wals_max: 5,
         wal_segment_bytes: 64_000_000,
-        heartbeat_interval: Duration::from_millis(100),
-        election_timeout: Duration::from_secs(1),
         quota_backend_bytes,
         nospace_low_water_percent: Some(90),
         backend_batch_interval: Duration::from_millis(100),
-        backend_batch_limit: 10_000,
-        txn_ops_max: 128,
-        request_bytes_max: 1_572_864,
         connections_max: 1024,
+        is_connections_max_given: true,
         extensive_metrics: true,
-        auto_compaction: AutoCompaction::Off,
-        compaction_batch_limit: 1000,
         compaction_sleep_interval: Duration::ZERO,
         compaction_reads_wait: Duration::ZERO,
         reclaim_free_percent: 25,
         reclaim_free_bytes: 64 << 20,
-        watch_progress_notify_interval: Duration::from_secs(600),
         warning_apply_duration: Duration::from_secs(3600),
         request_log: Default::default(),
-        tracing: None,
-        auth_tokens: AuthTokens::Simple { ttl: AUTH_TOKEN_TTL_DEFAULT },
         bcrypt_cost: 4,
         drain_timeout: Duration::from_secs(1),
+        ..DEFAULTS.clone()
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
 pub(super) const COMMAND_KEYS_MAX: u64 = if cfg!(test) { 2_000 } else { 200_000 };
 /// Maximum number of keys that a txn, or a delete with `prev_kv`, may delete. A delete or a revocation that is not
 /// atomic takes steps of this size.
-pub const DELETED_KEYS_MAX: u64 = if cfg!(test) { 100 } else { 100_000 };
+pub(crate) const DELETED_KEYS_MAX: u64 = if cfg!(test) { 100 } else { 100_000 };
 /// Like [`DELETED_KEYS_MAX`], for the total length of the keys, in bytes.
 pub(crate) const DELETED_BYTES_MAX: u64 = if cfg!(test) { 20_000 } else { 16 * 1024 * 1024 };
 /// Maximum size of the stored values that one command may write again with `ignore_value`, in bytes.
@@ -32,11 +32,11 @@ const PAIR_OVERHEAD_BYTES: u64 = 128;
 const SKIPPED_KEYS_PER_KEY: u64 = 16;
 
 /// Sizes in the store that the work of a command depends on.
-pub struct Sizes<'s> {
+pub(crate) struct Sizes<'s> {
     /// Returns the number of keys in a range.
-    pub keys_in: &'s dyn Fn(&KeyRange) -> u64,
+    pub(crate) keys_in: &'s dyn Fn(&KeyRange) -> u64,
     /// Returns the bytes of a key's value.
-    pub value_bytes: &'s dyn Fn(&[u8]) -> u64,
+    pub(crate) value_bytes: &'s dyn Fn(&[u8]) -> u64,
 }
 
 /// Like [`Sizes`], with the revision at which a range is read; 0 for the current one.
@@ -47,16 +47,16 @@ struct SizesAt<'s> {
 
 /// Estimated cost of applying a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Work {
+pub(crate) struct Work {
     /// Number of keys that the command reads or writes.
-    pub keys: u64,
+    pub(crate) keys: u64,
     /// Size of the stored values that the command writes again, in bytes.
-    pub kept_bytes: u64,
+    pub(crate) kept_bytes: u64,
     deleted_keys: u64,
 }
 
 /// Returns the work of a command, both branches of a txn together. Fails if it exceeds a limit.
-pub fn check_work(request: &Request, sizes: &Sizes<'_>) -> Result<Work, ApiError> {
+pub(crate) fn check_work(request: &Request, sizes: &Sizes<'_>) -> Result<Work, ApiError> {
     work_of(request, &SizesAt { keys_in: &|range, _| (sizes.keys_in)(range), value_bytes: sizes.value_bytes })
 }
 

@@ -30,7 +30,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod txn;
-pub mod validate;
+pub(crate) mod validate;
 mod view;
 
 use std::sync::Arc;
@@ -46,10 +46,10 @@ pub(crate) use self::{
     limits::{DELETED_BYTES_MAX, estimate_work},
     prefix_quotas::{possible_puts, predict_violation},
 };
-pub use self::{
+pub(crate) use self::{
     alarms::Alarms,
     applier::Applier,
-    limits::{DELETED_KEYS_MAX, Sizes, Work, check_work},
+    limits::{DELETED_KEYS_MAX, Work},
     permissions::{authorize_command, authorize_lease_read, authorize_lease_write, authorize_range, authorize_txn},
     quota::growth_bytes,
     reservation::{Reservation, ReservedBytes},
@@ -67,20 +67,13 @@ use crate::{
     watch::Hub,
 };
 
-// Names of an earlier release.
-#[doc(hidden)]
-pub use self::{
-    ReplicatedState as State, authorize_lease_read as check_lease_read, authorize_lease_write as check_lease_write,
-    authorize_range as check_range, authorize_txn as check_txn,
-};
-
 /// A put of this key panics.
 #[cfg(test)]
 pub(crate) const PANICKING_KEY: &str = "panic-in-apply";
 
 /// Outcome of a command that was not refused. Headers contain only the revision; `service` fills in the rest.
 #[derive(Debug)]
-pub enum Applied {
+pub(crate) enum Applied {
     /// A put, with the memory reserved for a large response. Keep the reservation until the client has received the
     /// response.
     Put(pb::PutResponse, Option<Reservation>),
@@ -125,19 +118,19 @@ pub enum Applied {
 
 /// The replicated state, and the hub that publishes its changes. Clones share both.
 #[derive(Clone, Debug)]
-pub struct ReplicatedState {
+pub(crate) struct ReplicatedState {
     /// The keys and their history.
-    pub store: Store,
+    pub(crate) store: Store,
     /// The leases.
-    pub lessor: Arc<Lessor>,
+    pub(crate) lessor: Arc<Lessor>,
     /// The members.
-    pub members: Arc<Members>,
+    pub(crate) members: Arc<Members>,
     /// The alarms.
-    pub alarms: Arc<Alarms>,
+    pub(crate) alarms: Arc<Alarms>,
     /// Users and roles.
-    pub auth: Arc<AuthStore>,
+    pub(crate) auth: Arc<AuthStore>,
     /// The hub that delivers changes to watches.
-    pub hub: Hub,
+    pub(crate) hub: Hub,
 }
 
 /// Returns true if no client has ever stored a key, a user, a role or a quota. A member may create root by itself.
@@ -150,17 +143,17 @@ pub(crate) fn is_unused(store: &Store, auth: &AuthStore, members: &Members, crea
 /// A fatal error: the member cannot apply a committed entry, and must stop.
 #[derive(Clone, Debug, Error)]
 #[error("applying log entry {index} failed: {source}")]
-pub struct ApplyFatal {
+pub(crate) struct ApplyFatal {
     /// Index of the log entry. None of its effects are in the backend file.
-    pub index: u64,
+    pub(crate) index: u64,
     /// The cause.
     #[source]
-    pub source: FatalCause,
+    pub(crate) source: FatalCause,
 }
 
 /// Cause of an [`ApplyFatal`].
 #[derive(Clone, Debug, Error)]
-pub enum FatalCause {
+pub(crate) enum FatalCause {
     /// The state can no longer be read or written.
     #[error(transparent)]
     Store(#[from] MvccError),

@@ -23,7 +23,11 @@ use crate::{
 };
 
 /// Checks that a user may execute a command.
-pub fn authorize_command(state: &ReplicatedState, identity: &Identity, request: &Request) -> Result<(), ApiError> {
+pub(crate) fn authorize_command(
+    state: &ReplicatedState,
+    identity: &Identity,
+    request: &Request,
+) -> Result<(), ApiError> {
     let permissions = || state.auth.permissions(identity);
     match request {
         Request::Range(range) => authorize_range(&permissions()?, range),
@@ -55,23 +59,23 @@ pub(super) fn authorize_extension(
 }
 
 /// Checks that a user may read a range.
-pub fn authorize_range(permissions: &KeyPermissions, range: &RangeRequest) -> Result<(), ApiError> {
+pub(crate) fn authorize_range(permissions: &KeyPermissions, range: &RangeRequest) -> Result<(), ApiError> {
     permissions.check_read(&KeyRange::new(range.key.clone(), range.range_end.clone()))
 }
 
 /// Checks that a user may execute a txn, including all nested txns.
-pub fn authorize_txn(permissions: &KeyPermissions, lessor: &Lessor, txn: &TxnRequest) -> Result<(), ApiError> {
+pub(crate) fn authorize_txn(permissions: &KeyPermissions, lessor: &Lessor, txn: &TxnRequest) -> Result<(), ApiError> {
     if permissions.is_unlimited() { Ok(()) } else { Checker::new(permissions, lessor).txn(txn) }
 }
 
 /// Checks that a user may write all keys of a lease. This is required to revoke the lease, to attach a key to it, and
 /// to keep it alive. An unknown lease passes this check and is refused later.
-pub fn authorize_lease_write(permissions: &KeyPermissions, lessor: &Lessor, lease: i64) -> Result<(), ApiError> {
+pub(crate) fn authorize_lease_write(permissions: &KeyPermissions, lessor: &Lessor, lease: i64) -> Result<(), ApiError> {
     permissions.check_write_all(&|from| lessor.first_key_from(lease, from))
 }
 
 /// Checks that a user may read all keys of a lease. This is required to list them.
-pub fn authorize_lease_read(permissions: &KeyPermissions, lessor: &Lessor, lease: i64) -> Result<(), ApiError> {
+pub(crate) fn authorize_lease_read(permissions: &KeyPermissions, lessor: &Lessor, lease: i64) -> Result<(), ApiError> {
     permissions.check_read_all(&|from| lessor.first_key_from(lease, from))
 }
 

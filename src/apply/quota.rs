@@ -15,7 +15,7 @@ const LEASE_BYTES: u64 = 64;
 
 /// Estimates how much a command may grow the store, in bytes, as etcd does. Returns 0 for a command that never grows
 /// it.
-pub fn growth_bytes(request: &Request) -> u64 {
+pub(crate) fn growth_bytes(request: &Request) -> u64 {
     match request {
         Request::Put(put) => put_bytes(put),
         Request::Txn(txn) => txn_bytes(txn),

@@ -7,11 +7,11 @@ use std::sync::{
 
 /// Number of reserved bytes. Clones share the counter.
 #[derive(Clone, Debug, Default)]
-pub struct ReservedBytes(Arc<AtomicU64>);
+pub(crate) struct ReservedBytes(Arc<AtomicU64>);
 
 /// Reserved bytes. Dropping this releases them.
 #[derive(Debug)]
-pub struct Reservation {
+pub(crate) struct Reservation {
     counter: ReservedBytes,
     bytes: u64,
 }
@@ -23,7 +23,7 @@ impl ReservedBytes {
     }
 
     /// Reserves bytes. Returns the reservation and the new total of all reservations.
-    pub fn reserve(&self, bytes: u64) -> (Reservation, u64) {
+    pub(crate) fn reserve(&self, bytes: u64) -> (Reservation, u64) {
         let before = self.0.fetch_add(bytes, Ordering::Relaxed);
         (Reservation { counter: self.clone(), bytes }, before.saturating_add(bytes))
     }

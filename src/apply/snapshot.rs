@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The checked records of a snapshot.
-pub struct SnapshotRecords {
+pub(crate) struct SnapshotRecords {
     buckets: BTreeMap<&'static [u8], Vec<(Bytes, Bytes)>>,
     leases: StoredLeases,
     lease_attachments: Vec<(i64, Bytes)>,
@@ -21,7 +21,7 @@ pub struct SnapshotRecords {
 
 impl SnapshotRecords {
     /// Reads and checks the records of a file. The error describes the first damaged record.
-    pub fn read(file: &mut Replacement) -> Result<SnapshotRecords, String> {
+    pub(crate) fn read(file: &mut Replacement) -> Result<SnapshotRecords, String> {
         let mut records = BTreeMap::new();
         for bucket in buckets::ALL.into_iter().filter(|bucket| ![buckets::KEY, buckets::LEASE].contains(bucket)) {
             let pairs = file.bucket_pairs(bucket).map_err(|error| error.to_string())?;

@@ -35,7 +35,7 @@ const READ_ATTEMPTS_MAX: usize = 16;
 
 /// Evaluates a read-only txn at one revision, without the log. Fails with an internal error if a branch that is taken
 /// contains a write.
-pub fn evaluate_read_only(store: &Store, txn: &TxnRequest) -> Result<TxnResponse, ApiError> {
+pub(crate) fn evaluate_read_only(store: &Store, txn: &TxnRequest) -> Result<TxnResponse, ApiError> {
     for _ in 0..READ_ATTEMPTS_MAX {
         let revision = store.revision();
         let mut execution = Execution::new(store, View::Read { store, revision }, true);
@@ -253,14 +253,14 @@ impl<'s> Execution<'s> {
 
     fn write(&mut self, key: Bytes, value: Bytes, lease: i64) -> Result<(), Failure> {
         self.attached.extend(self.new_lease(lease));
-        self.writer()?.0.put(key, value, lease, false)?;
+        self.writer()?.0.put(key, value, lease)?;
         Ok(())
     }
 
     pub(super) fn delete_range(&mut self, keys: &KeyRange, prev_kv: bool) -> Result<DeleteRangeResponse, Failure> {
         let prev_kvs = if prev_kv { self.pairs(&RangeQuery::all(keys.clone()))?.0 } else { Vec::new() };
         self.count_deleted(keys)?;
-        let deleted = self.writer()?.0.delete_range(keys, false)?.deleted;
+        let deleted = self.writer()?.0.delete_range(keys)?;
         Ok(DeleteRangeResponse { header: header(self.view.revision()), deleted, prev_kvs })
     }
 

@@ -22,14 +22,14 @@ use crate::{
 ///
 /// etcd's limit is `max-txn-ops`. The limit here is lower, because the protobuf decoder, which reads commands from the
 /// log, accepts at most 100 nested messages, and each level of a txn takes two.
-pub const TXN_DEPTH_MAX: usize = 32;
+pub(crate) const TXN_DEPTH_MAX: usize = 32;
 
 /// Checks a command again when it is applied, because apply relies on no earlier check. Duplicate keys in a txn pass:
 /// apply handles them.
 ///
 /// This also runs when the log is replayed after a crash. A new rule here would refuse commands that an older version
 /// has acknowledged. Add new rules for clients to functions that only `service` calls.
-pub fn check(request: &Command) -> Result<(), ApiError> {
+pub(crate) fn check(request: &Command) -> Result<(), ApiError> {
     match request {
         Command::Put(put) => check_put(put),
         Command::DeleteRange(delete) => check_delete_range(delete),
@@ -39,7 +39,7 @@ pub fn check(request: &Command) -> Result<(), ApiError> {
 }
 
 /// Checks a range.
-pub fn check_range(request: &RangeRequest) -> Result<(), ApiError> {
+pub(crate) fn check_range(request: &RangeRequest) -> Result<(), ApiError> {
     if request.key.is_empty() {
         return Err(ApiError::KeyNotProvided);
     }
@@ -53,7 +53,7 @@ pub fn check_range(request: &RangeRequest) -> Result<(), ApiError> {
 }
 
 /// Checks a put.
-pub fn check_put(request: &PutRequest) -> Result<(), ApiError> {
+pub(crate) fn check_put(request: &PutRequest) -> Result<(), ApiError> {
     if request.key.is_empty() {
         return Err(ApiError::KeyNotProvided);
     }
@@ -67,12 +67,12 @@ pub fn check_put(request: &PutRequest) -> Result<(), ApiError> {
 }
 
 /// Checks a delete.
-pub fn check_delete_range(request: &DeleteRangeRequest) -> Result<(), ApiError> {
+pub(crate) fn check_delete_range(request: &DeleteRangeRequest) -> Result<(), ApiError> {
     if request.key.is_empty() { Err(ApiError::KeyNotProvided) } else { Ok(()) }
 }
 
 /// Checks a txn and all nested txns.
-pub fn check_txn(request: &TxnRequest, ops_max: usize) -> Result<(), ApiError> {
+pub(crate) fn check_txn(request: &TxnRequest, ops_max: usize) -> Result<(), ApiError> {
     check_txn_level(request, &mut { ops_max }, TXN_DEPTH_MAX)?;
     overlap::check(&request.success)?;
     overlap::check(&request.failure)
@@ -108,13 +108,13 @@ fn check_op(op: &RequestOp, ops_left: &mut usize, depth_left: usize) -> Result<(
 }
 
 /// Returns true if no branch of a txn changes anything. A nested txn counts as a change, as in etcd.
-pub fn is_read_only(request: &TxnRequest) -> bool {
+pub(crate) fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
 }
 
 /// Returns true if all ranges of a read-only txn are serializable. A txn without ranges is linearizable, because of its
 /// compares.
-pub fn is_serializable(request: &TxnRequest) -> bool {
+pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some()
         && ops.all(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable))

@@ -82,7 +82,7 @@ impl View<'_> {
 
 /// Converts a range request into a query for the store. Unknown sort options become the defaults, because `service` has
 /// already refused them.
-pub fn range_query(request: &RangeRequest) -> RangeQuery {
+pub(crate) fn range_query(request: &RangeRequest) -> RangeQuery {
     // Written without `..`, so that a new field causes a compile error here.
     let RangeRequest {
         ref key,

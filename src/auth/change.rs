@@ -27,7 +27,7 @@ type Writes = Vec<BucketWrite>;
 
 impl AuthStore {
     /// Enables authentication. Fails unless the user `root` exists and has the role `root`.
-    pub fn enable(&self) -> Result<Writes, ApiError> {
+    pub(crate) fn enable(&self) -> Result<Writes, ApiError> {
         let mut tables = self.tables.write();
         if tables.enabled {
             return Ok(Writes::new());
@@ -42,7 +42,7 @@ impl AuthStore {
     }
 
     /// Disables authentication and invalidates all tokens.
-    pub fn disable(&self) -> Writes {
+    pub(crate) fn disable(&self) -> Writes {
         let mut tables = self.tables.write();
         if !tables.enabled {
             return Writes::new();
@@ -58,7 +58,7 @@ impl AuthStore {
     }
 
     /// Assigns a random token to a user whose password was checked at the auth revision `checked_at`.
-    pub fn assign_token(&self, user: &str, token: &str, checked_at: u64) -> Result<(), ApiError> {
+    pub(crate) fn assign_token(&self, user: &str, token: &str, checked_at: u64) -> Result<(), ApiError> {
         let tables = self.tables.read();
         if !tables.enabled {
             return Err(ApiError::AuthNotEnabled);
@@ -77,7 +77,7 @@ impl AuthStore {
     }
 
     /// Adds a user with a hashed password, or without a password. A password in clear text is ignored.
-    pub fn user_add(&self, request: &pb::AuthUserAddRequest) -> Result<Writes, ApiError> {
+    pub(crate) fn user_add(&self, request: &pb::AuthUserAddRequest) -> Result<Writes, ApiError> {
         let mut tables = self.tables.write();
         if request.name.is_empty() {
             return Err(ApiError::UserEmpty);
@@ -102,7 +102,7 @@ impl AuthStore {
     }
 
     /// Removes a user and invalidates its tokens. Fails for `root` while authentication is on.
-    pub fn user_delete(&self, request: &pb::AuthUserDeleteRequest) -> Result<Writes, ApiError> {
+    pub(crate) fn user_delete(&self, request: &pb::AuthUserDeleteRequest) -> Result<Writes, ApiError> {
         let mut tables = self.tables.write();
         if tables.enabled && request.name == ROOT {
             return Err(ApiError::InvalidAuthManagement);
@@ -115,7 +115,7 @@ impl AuthStore {
 
     /// Sets the hashed password of a user and invalidates its tokens. A user that was added without a password stays
     /// without one, as in etcd.
-    pub fn user_change_password(&self, request: &pb::AuthUserChangePasswordRequest) -> Result<Writes, ApiError> {
+    pub(crate) fn user_change_password(&self, request: &pb::AuthUserChangePasswordRequest) -> Result<Writes, ApiError> {
         let mut tables = self.tables.write();
         let credentials_revision = tables.revision + 1;
         let user = tables.users.get_mut(&request.name).ok_or(ApiError::UserNotFound)?;
@@ -129,7 +129,7 @@ impl AuthStore {
     }
 
     /// Grants a role to a user. The role must exist, except for `root`.
-    pub fn user_grant_role(&self, request: &pb::AuthUserGrantRoleRequest) -> Result<Writes, ApiError> {
+    pub(crate) fn user_grant_role(&self, request: &pb::AuthUserGrantRoleRequest) -> Result<Writes, ApiError> {
         let mut tables = self.tables.write();
         if !tables.users.contains_key(&request.user) {
             return Err(ApiError::UserNotFound);
@@ -148,7 +148,7 @@ impl AuthStore {
     }
 
     /// Revokes a role of a user. Fails for the role `root` of the user `root` while authentication is on.
-    pub fn user_revoke_role(&self, request: &pb::AuthUserRevokeRoleRequest) -> Result<Writes, ApiError> {
+    pub(crate) fn user_revoke_role(&self, request: &pb::AuthUserRevokeRoleRequest) -> Result<Writes, ApiError> {
         let mut tables = self.tables.write();
         if tables.enabled && request.name == ROOT && request.role == ROOT {
             return Err(ApiError::InvalidAuthManagement);
@@ -163,7 +163,7 @@ impl AuthStore {
     }
 
     /// Adds a role without permissions.
-    pub fn role_add(&self, request: &pb::AuthRoleAddRequest) -> Result<Writes, ApiError> {
+    pub(crate) fn role_add(&self, request: &pb::AuthRoleAddRequest) -> Result<Writes, ApiError> {
         let mut tables = self.tables.write();
         if request.name.is_empty() {
             return Err(ApiError::RoleEmpty);
@@ -180,7 +180,7 @@ impl AuthStore {
     }
 
     /// Removes a role, and revokes it from all users. Fails for `root` while authentication is on.
-    pub fn role_delete(&self, request: &pb::AuthRoleDeleteRequest) -> Result<Writes, ApiError> {
+    pub(crate) fn role_delete(&self, request: &pb::AuthRoleDeleteRequest) -> Result<Writes, ApiError> {
         let mut tables = self.tables.write();
         if tables.enabled && request.role == ROOT {
             return Err(ApiError::InvalidAuthManagement);
@@ -198,7 +198,10 @@ impl AuthStore {
     }
 
     /// Grants a permission to a role. Replaces an existing permission for the same range.
-    pub fn role_grant_permission(&self, request: &pb::AuthRoleGrantPermissionRequest) -> Result<Writes, ApiError> {
+    pub(crate) fn role_grant_permission(
+        &self,
+        request: &pb::AuthRoleGrantPermissionRequest,
+    ) -> Result<Writes, ApiError> {
         let mut tables = self.tables.write();
         let permission = request.perm.as_ref().ok_or(ApiError::PermissionNotGiven)?;
         if permission.key.is_empty() || range_of(permission).is_empty() {
@@ -222,7 +225,10 @@ impl AuthStore {
     }
 
     /// Revokes a permission of a role. The range in the request must be exactly the range of the permission.
-    pub fn role_revoke_permission(&self, request: &pb::AuthRoleRevokePermissionRequest) -> Result<Writes, ApiError> {
+    pub(crate) fn role_revoke_permission(
+        &self,
+        request: &pb::AuthRoleRevokePermissionRequest,
+    ) -> Result<Writes, ApiError> {
         let mut tables = self.tables.write();
         let role = &mut tables.roles.get_mut(&request.role).ok_or(ApiError::RoleNotFound)?.record;
         let granted = role.key_permission.len();

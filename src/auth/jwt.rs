@@ -15,7 +15,7 @@ use super::{
 use crate::{clock::Clock, error::ApiError};
 
 /// Signs and verifies tokens.
-pub struct JwtTokens {
+pub(crate) struct JwtTokens {
     clock: Arc<dyn Clock>,
     ttl: Duration,
     /// Name of the signature algorithm.
@@ -33,7 +33,7 @@ impl JwtTokens {
     ///
     /// # Errors
     /// Fails if the method is unknown, or a key is missing or invalid. The error names the key.
-    pub fn new(
+    pub(crate) fn new(
         clock: Arc<dyn Clock>,
         method: &str,
         public_key: Option<&[u8]>,
@@ -58,7 +58,7 @@ impl JwtTokens {
     }
 
     /// Returns a token for a user whose password was verified at the auth revision `revision`.
-    pub fn sign(&self, user: &str, revision: u64) -> Result<String, ApiError> {
+    pub(crate) fn sign(&self, user: &str, revision: u64) -> Result<String, ApiError> {
         let key = self.signing.as_ref().ok_or(ApiError::VerifyOnlyKey)?;
         let exp = (self.clock.unix_time() + self.ttl).as_secs();
         let parts =
@@ -92,8 +92,7 @@ impl JwtTokens {
 
     /// Like `identify`, for the fuzz targets.
     #[cfg(any(test, fuzzing))]
-    #[doc(hidden)]
-    pub fn identify_any(&self, token: &str) -> Result<Identity, ApiError> {
+    pub(crate) fn identify_any(&self, token: &str) -> Result<Identity, ApiError> {
         self.identify(token)
     }
 }

@@ -10,7 +10,7 @@
 use crate::{bolt, error::ApiError, proto::authpb::Permission};
 
 /// Maximum length of the name of a user or a role, in bytes. Names are keys of the backend file.
-pub const NAME_BYTES_MAX: usize = 1024;
+pub(crate) const NAME_BYTES_MAX: usize = 1024;
 /// Maximum length of a password hash, in bytes. A bcrypt hash has 60.
 pub(super) const PASSWORD_HASH_BYTES_MAX: usize = 256;
 /// Maximum length of the key and of the range end of a permission, in bytes.
@@ -29,17 +29,17 @@ const FIELD_HEAD_BYTES_MAX: usize = 6;
 const _: () = assert!(NAME_BYTES_MAX <= bolt::KEY_BYTES_MAX && RECORD_BYTES_MAX <= bolt::VALUE_BYTES_MAX);
 
 /// Checks the name of a user that is to be added.
-pub fn check_user_name(name: &str) -> Result<(), ApiError> {
+pub(crate) fn check_user_name(name: &str) -> Result<(), ApiError> {
     check("the name of the user", "bytes", name.len(), NAME_BYTES_MAX)
 }
 
 /// Checks the name of a role that is to be added.
-pub fn check_role_name(name: &str) -> Result<(), ApiError> {
+pub(crate) fn check_role_name(name: &str) -> Result<(), ApiError> {
     check("the name of the role", "bytes", name.len(), NAME_BYTES_MAX)
 }
 
 /// Checks the keys of a permission that is to be granted.
-pub fn check_permission(permission: &Permission) -> Result<(), ApiError> {
+pub(crate) fn check_permission(permission: &Permission) -> Result<(), ApiError> {
     check("the key of the permission", "bytes", permission.key.len(), PERMISSION_KEY_BYTES_MAX)?;
     check("the range end of the permission", "bytes", permission.range_end.len(), PERMISSION_KEY_BYTES_MAX)
 }

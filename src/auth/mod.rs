@@ -33,10 +33,12 @@ use std::{
 
 use bytes::Bytes;
 
+#[cfg(test)]
+pub(crate) use self::limits::NAME_BYTES_MAX;
 pub(crate) use self::{import::stored_users, jwks::KeySet};
-pub use self::{
+pub(crate) use self::{
     jwt::JwtTokens,
-    limits::{NAME_BYTES_MAX, check_permission, check_role_name, check_user_name},
+    limits::{check_permission, check_role_name, check_user_name},
     password::{PASSWORD_BYTES_MAX, check_password, hash_password},
     permissions::KeyPermissions,
     simple_tokens::{SimpleTokens, new_token_prefix, token_index},
@@ -55,17 +57,13 @@ use crate::{
     sync::RwLock,
 };
 
-// Names of an earlier release.
-#[doc(hidden)]
-pub use self::KeyPermissions as Rights;
-
 /// Name of the administrator and of the administrator's role. Authentication can only be enabled if this user has this
 /// role.
-pub const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 
 /// Tokens that clients get for their password and send with later requests.
 #[derive(Debug)]
-pub enum Tokens {
+pub(crate) enum Tokens {
     /// Random tokens.
     Simple(SimpleTokens),
     /// Signed tokens (JWT).
@@ -75,20 +73,20 @@ pub enum Tokens {
 /// The user that sent a request, and the auth revision at which it was identified. While authentication is off, the
 /// user name is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// Name of the user. Empty for an anonymous client.
-    pub user: String,
+    pub(crate) user: String,
     /// Auth revision at which the user was identified.
-    pub revision: u64,
+    pub(crate) revision: u64,
 }
 
 /// The password hash of a user.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Credentials {
+pub(crate) struct Credentials {
     /// Hash made by bcrypt.
-    pub hash: Bytes,
+    pub(crate) hash: Bytes,
     /// Auth revision at which the hash was read.
-    pub revision: u64,
+    pub(crate) revision: u64,
 }
 
 impl std::fmt::Debug for Credentials {
@@ -98,7 +96,7 @@ impl std::fmt::Debug for Credentials {
 }
 
 /// The store of users, roles and tokens. It is shared between threads: the apply loop changes it, requests read it.
-pub struct AuthStore {
+pub(crate) struct AuthStore {
     tables: RwLock<Tables>,
     tokens: Tokens,
     oidc: Option<Arc<OidcTokens>>,
@@ -108,7 +106,7 @@ pub struct AuthStore {
 
 impl AuthStore {
     /// Creates a store without users and roles, with authentication off.
-    pub fn new(tokens: Tokens) -> AuthStore {
+    pub(crate) fn new(tokens: Tokens) -> AuthStore {
         AuthStore { tables: RwLock::new(Tables::default()), tokens, oidc: None, generation: AtomicU64::new(0) }
     }
 
@@ -154,7 +152,7 @@ impl AuthStore {
     ///
     /// # Errors
     /// Fails if a record cannot be read. The error names the record, and the store is unchanged.
-    pub fn restore(
+    pub(crate) fn restore(
         &self,
         auth: &[(Bytes, Bytes)],
         users: &[(Bytes, Bytes)],
@@ -180,17 +178,17 @@ impl AuthStore {
     }
 
     /// Returns true if authentication is on.
-    pub fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.tables.read().enabled
     }
 
     /// Returns the auth revision. It starts at 1, and is incremented on every change of users or roles.
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.tables.read().revision
     }
 
     /// Returns the lifetime of a token, which starts again at each use, or `None` if tokens expire at a fixed time.
-    pub fn token_ttl(&self) -> Option<Duration> {
+    pub(crate) fn token_ttl(&self) -> Option<Duration> {
         match &self.tokens {
             Tokens::Simple(tokens) => Some(tokens.ttl()),
             Tokens::Jwt(_) => None,
@@ -198,12 +196,12 @@ impl AuthStore {
     }
 
     /// Returns a counter that is incremented whenever permissions may have changed. The call takes no lock.
-    pub fn generation(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
     /// Returns the auth revision and whether authentication is on. The header of the response is not set.
-    pub fn status(&self) -> AuthStatusResponse {
+    pub(crate) fn status(&self) -> AuthStatusResponse {
         let tables = self.tables.read();
         AuthStatusResponse { header: None, enabled: tables.enabled, auth_revision: tables.revision }
     }
@@ -212,7 +210,7 @@ impl AuthStore {
     ///
     /// A client with neither gets an empty identity. The permission checks decide later whether that is enough. While
     /// authentication is off, tokens are not checked.
-    pub fn identify(&self, token: Option<&str>, certificate_name: Option<&str>) -> Result<Identity, ApiError> {
+    pub(crate) fn identify(&self, token: Option<&str>, certificate_name: Option<&str>) -> Result<Identity, ApiError> {
         let tables = self.tables.read();
         if !tables.enabled {
             return Ok(Identity::default());
@@ -251,7 +249,7 @@ impl AuthStore {
     /// # Errors
     /// While authentication is on, fails if the identity is empty, if users or roles have changed since the user was
     /// identified, or if the user does not exist.
-    pub fn permissions(&self, identity: &Identity) -> Result<KeyPermissions, ApiError> {
+    pub(crate) fn permissions(&self, identity: &Identity) -> Result<KeyPermissions, ApiError> {
         let tables = self.tables.read();
         let user = find_user(&tables, &identity.user, identity.revision)?.filter(|user| !user.has_role(ROOT));
         // The backend file may contain users with roles that do not exist. Such roles permit nothing.
@@ -264,13 +262,13 @@ impl AuthStore {
     }
 
     /// Returns the current permissions of a user, no matter when it was identified.
-    pub fn current_permissions(&self, user: &str) -> Result<KeyPermissions, ApiError> {
+    pub(crate) fn current_permissions(&self, user: &str) -> Result<KeyPermissions, ApiError> {
         self.permissions(&Identity { user: user.to_owned(), revision: u64::MAX })
     }
 
     /// Returns the current permissions of the user of an open watch. Fails if the password was changed, or the user was
     /// replaced, after `identity` was determined.
-    pub fn watch_permissions(&self, identity: &Identity) -> Result<KeyPermissions, ApiError> {
+    pub(crate) fn watch_permissions(&self, identity: &Identity) -> Result<KeyPermissions, ApiError> {
         let tables = self.tables.read();
         let user = tables.users.get(&identity.user).filter(|_| tables.enabled);
         if user.is_some_and(|user| user.credentials_revision > identity.revision) {
@@ -281,7 +279,7 @@ impl AuthStore {
     }
 
     /// Checks that a user has the role `root`, no matter when it was identified.
-    pub fn check_admin(&self, user: &str) -> Result<(), ApiError> {
+    pub(crate) fn check_admin(&self, user: &str) -> Result<(), ApiError> {
         match find_user(&self.tables.read(), user, u64::MAX)? {
             Some(user) if !user.has_role(ROOT) => Err(ApiError::PermissionDenied),
             _ => Ok(()),
@@ -289,33 +287,33 @@ impl AuthStore {
     }
 
     /// Checks that a user exists.
-    pub fn check_user(&self, user: &str) -> Result<(), ApiError> {
+    pub(crate) fn check_user(&self, user: &str) -> Result<(), ApiError> {
         find_user(&self.tables.read(), user, u64::MAX).map(drop)
     }
 
     /// Returns true if a user has a role.
-    pub fn has_role(&self, user: &str, role: &str) -> bool {
+    pub(crate) fn has_role(&self, user: &str, role: &str) -> bool {
         self.tables.read().users.get(user).is_some_and(|user| user.has_role(role))
     }
 
     /// Returns the roles of a user, sorted by name.
-    pub fn roles_of(&self, user: &str) -> Result<Vec<String>, ApiError> {
+    pub(crate) fn roles_of(&self, user: &str) -> Result<Vec<String>, ApiError> {
         self.tables.read().users.get(user).map(|user| user.record.roles.clone()).ok_or(ApiError::UserNotFound)
     }
 
     /// Returns the names of all users, sorted.
-    pub fn user_names(&self) -> Vec<String> {
+    pub(crate) fn user_names(&self) -> Vec<String> {
         self.tables.read().users.keys().cloned().collect()
     }
 
     /// Returns the names of all roles, sorted.
-    pub fn role_names(&self) -> Vec<String> {
+    pub(crate) fn role_names(&self) -> Vec<String> {
         self.tables.read().roles.keys().cloned().collect()
     }
 
     /// Returns the permissions of a role. The role `root` always permits everything, which is shown in the same form as
     /// in etcd.
-    pub fn permissions_of(&self, role: &str) -> Result<Vec<Permission>, ApiError> {
+    pub(crate) fn permissions_of(&self, role: &str) -> Result<Vec<Permission>, ApiError> {
         let tables = self.tables.read();
         let entry = tables.roles.get(role).ok_or(ApiError::RoleNotFound)?;
         if role == ROOT {
@@ -326,7 +324,7 @@ impl AuthStore {
     }
 
     /// Returns the hash of a user's password. An unknown user causes the same error as a wrong password.
-    pub fn credentials(&self, user: &str) -> Result<Credentials, ApiError> {
+    pub(crate) fn credentials(&self, user: &str) -> Result<Credentials, ApiError> {
         let tables = self.tables.read();
         if !tables.enabled {
             return Err(ApiError::AuthNotEnabled);
@@ -339,14 +337,14 @@ impl AuthStore {
     }
 
     /// Returns the highest cost of all password hashes, but at least `cost_min`. Reads the hash of every user.
-    pub fn password_cost_max(&self, cost_min: u32) -> u32 {
+    pub(crate) fn password_cost_max(&self, cost_min: u32) -> u32 {
         let tables = self.tables.read();
         let costs = tables.users.values().filter_map(|user| password::cost_of(&user.record.password));
         costs.fold(cost_min, u32::max)
     }
 
     /// Returns the tokens.
-    pub fn tokens(&self) -> &Tokens {
+    pub(crate) fn tokens(&self) -> &Tokens {
         &self.tokens
     }
 

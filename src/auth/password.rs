@@ -9,7 +9,7 @@ use bcrypt::{HashParts, Version};
 use crate::error::ApiError;
 
 /// Maximum length of a password, in bytes. bcrypt ignores all further bytes.
-pub const PASSWORD_BYTES_MAX: usize = 72;
+pub(crate) const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Lowest cost that bcrypt allows. Each increment doubles the time.
 const COST_MIN: u32 = 4;
@@ -19,7 +19,7 @@ const COST_MAX: u32 = 31;
 const UNUSED_SALT: [u8; 16] = [0; 16];
 
 /// Hashes a password with a new random salt.
-pub fn hash_password(password: &str, cost: u32) -> Result<String, ApiError> {
+pub(crate) fn hash_password(password: &str, cost: u32) -> Result<String, ApiError> {
     if password.len() > PASSWORD_BYTES_MAX {
         return Err(ApiError::PasswordTooLong);
     }
@@ -32,7 +32,7 @@ pub fn hash_password(password: &str, cost: u32) -> Result<String, ApiError> {
 ///
 /// A failed check always takes as long as hashing with the cost `cost_max()`. Otherwise the response time would reveal
 /// which users exist.
-pub fn check_password(password: &str, hash: &[u8], cost_max: impl FnOnce() -> u32) -> bool {
+pub(crate) fn check_password(password: &str, hash: &[u8], cost_max: impl FnOnce() -> u32) -> bool {
     let hash = std::str::from_utf8(hash).unwrap_or_default();
     // bcrypt ignores bytes beyond the limit, so a longer password could match.
     if bcrypt::verify(password, hash).unwrap_or(false) && password.len() <= PASSWORD_BYTES_MAX {

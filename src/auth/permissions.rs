@@ -116,7 +116,7 @@ impl RolePermissions {
 
 /// A snapshot of a user's permissions on keys.
 #[derive(Clone, Debug)]
-pub struct KeyPermissions {
+pub(crate) struct KeyPermissions {
     /// Permissions of each role of the user. `None` permits everything.
     pub(super) roles: Option<Vec<Arc<RolePermissions>>>,
     /// Value of [`AuthStore::generation`](super::AuthStore::generation) at the time of the snapshot.
@@ -140,33 +140,33 @@ impl KeyPermissions {
     }
 
     /// Returns true if everything is permitted.
-    pub fn is_unlimited(&self) -> bool {
+    pub(crate) fn is_unlimited(&self) -> bool {
         self.roles.is_none()
     }
 
     /// Returns the generation counter of the permissions at the time of the snapshot.
-    pub fn generation(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
 
     /// Checks that every key of a range may be read.
-    pub fn check_read(&self, range: &KeyRange) -> Result<(), ApiError> {
+    pub(crate) fn check_read(&self, range: &KeyRange) -> Result<(), ApiError> {
         self.check(|role| &role.read, range)
     }
 
     /// Checks that every key of a range may be written.
-    pub fn check_write(&self, range: &KeyRange) -> Result<(), ApiError> {
+    pub(crate) fn check_write(&self, range: &KeyRange) -> Result<(), ApiError> {
         self.check(|role| &role.write, range)
     }
 
     /// Checks that every key of a set may be read. `first_from` returns the first key of the set that is equal to or
     /// greater than its argument. The check calls it once per permitted range, not once per key.
-    pub fn check_read_all(&self, first_from: &dyn Fn(&[u8]) -> Option<Bytes>) -> Result<(), ApiError> {
+    pub(crate) fn check_read_all(&self, first_from: &dyn Fn(&[u8]) -> Option<Bytes>) -> Result<(), ApiError> {
         self.check_all(|role| &role.read, first_from)
     }
 
     /// Like [`check_read_all`](Self::check_read_all), but checks that every key may be written.
-    pub fn check_write_all(&self, first_from: &dyn Fn(&[u8]) -> Option<Bytes>) -> Result<(), ApiError> {
+    pub(crate) fn check_write_all(&self, first_from: &dyn Fn(&[u8]) -> Option<Bytes>) -> Result<(), ApiError> {
         self.check_all(|role| &role.write, first_from)
     }
 

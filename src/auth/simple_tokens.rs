@@ -20,7 +20,7 @@ const EVICTED_SHARE: usize = 16;
 const TOKEN_BYTES: usize = 216;
 
 /// The tokens of one member.
-pub struct SimpleTokens {
+pub(crate) struct SimpleTokens {
     clock: Arc<dyn Clock>,
     ttl: Duration,
     known: Mutex<Known>,
@@ -79,7 +79,7 @@ impl Token {
 }
 
 /// Returns sixteen random letters, the first part of a new token.
-pub fn new_token_prefix() -> Result<String, ApiError> {
+pub(crate) fn new_token_prefix() -> Result<String, ApiError> {
     let random = SystemRandom::new();
     let mut prefix = String::with_capacity(PREFIX_LETTERS);
     while prefix.len() < PREFIX_LETTERS {
@@ -93,13 +93,13 @@ pub fn new_token_prefix() -> Result<String, ApiError> {
 }
 
 /// Returns the log index at which a random token was assigned, or `None` if the text is no such token.
-pub fn token_index(token: &str) -> Option<u64> {
+pub(crate) fn token_index(token: &str) -> Option<u64> {
     token.get(PREFIX_LETTERS..)?.strip_prefix('.')?.parse().ok()
 }
 
 impl SimpleTokens {
     /// Creates a store without tokens. A token expires `ttl` after its last use.
-    pub fn new(clock: Arc<dyn Clock>, ttl: Duration) -> SimpleTokens {
+    pub(crate) fn new(clock: Arc<dyn Clock>, ttl: Duration) -> SimpleTokens {
         SimpleTokens { clock, ttl, known: Mutex::default() }
     }
 

@@ -188,7 +188,7 @@ fn bucket_write(bucket: &'static [u8], name: &str, value: Option<Vec<u8>>) -> Bu
 ///
 /// # Errors
 /// Returns a description of the problem.
-pub fn check_record(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), String> {
+pub(crate) fn check_record(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), String> {
     let (stored, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
     match bucket {
         buckets::AUTH if key == ENABLED_KEY && !matches!(value.as_ref(), [0 | 1]) => {

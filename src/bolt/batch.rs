@@ -11,7 +11,7 @@ use std::hint::{black_box, select_unpredictable};
 use super::page::{DEPTH_LEVELS_MAX, Page, Pages};
 
 /// Number of keys that one batch should have. The pages of a larger batch do not stay in the processor's cache.
-pub const BATCH_KEYS: usize = 32;
+pub(crate) const BATCH_KEYS: usize = 32;
 const CACHE_LINE_BYTES: usize = 64;
 /// Maximum number of bytes to prefetch from the start of each value.
 const PREFETCH_BYTES_MAX: usize = 512;

@@ -14,24 +14,24 @@ use super::{
 
 /// A problem in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub(crate) struct Damage {
     /// The page number.
-    pub page: u64,
+    pub(crate) page: u64,
     /// The problem with the page.
-    pub problem: String,
+    pub(crate) problem: String,
     /// The keys that the page should contain, if known.
-    pub range: Option<DamagedRange>,
+    pub(crate) range: Option<DamagedRange>,
 }
 
 /// The keys of a bucket that a damaged page should contain.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DamagedRange {
+pub(crate) struct DamagedRange {
     /// Name of the bucket. Empty for the root bucket.
-    pub bucket: Vec<u8>,
+    pub(crate) bucket: Vec<u8>,
     /// First key of the range. Empty if the range starts at the first key of the bucket.
-    pub low: Vec<u8>,
+    pub(crate) low: Vec<u8>,
     /// End of the range, exclusive. `None` if the range ends at the last key of the bucket.
-    pub high: Option<Vec<u8>>,
+    pub(crate) high: Option<Vec<u8>>,
 }
 
 impl Damage {
@@ -48,15 +48,15 @@ impl fmt::Display for Damage {
 
 /// A key-value pair that was read by a check.
 #[derive(Clone, Copy, Debug)]
-pub struct CheckedPair<'a> {
+pub(crate) struct CheckedPair<'a> {
     /// The page number.
-    pub page: u64,
+    pub(crate) page: u64,
     /// Name of the bucket.
-    pub bucket: &'a [u8],
+    pub(crate) bucket: &'a [u8],
     /// The key.
-    pub key: &'a [u8],
+    pub(crate) key: &'a [u8],
     /// The value.
-    pub value: &'a [u8],
+    pub(crate) value: &'a [u8],
 }
 
 impl ReadTx {
@@ -66,7 +66,7 @@ impl ReadTx {
     ///
     /// Damage is passed to `on_damage`. An error is returned only if the operating system fails. Pages below an
     /// unreadable branch are not checked.
-    pub fn check_file(
+    pub(crate) fn check_file(
         &self,
         on_pair: &mut dyn FnMut(CheckedPair<'_>),
         on_damage: &mut dyn FnMut(Damage),

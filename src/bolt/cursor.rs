@@ -10,12 +10,12 @@ use super::{
 };
 
 /// A key and its value.
-pub type Pair<'tx> = (&'tx [u8], &'tx [u8]);
+pub(crate) type Pair<'tx> = (&'tx [u8], &'tx [u8]);
 
 /// A cursor over the keys of a bucket, in ascending order. A nested bucket appears as its name with an empty value; see
 /// [`Cursor::is_bucket`].
 #[derive(Debug)]
-pub struct Cursor<'tx> {
+pub(crate) struct Cursor<'tx> {
     pages: Pages<'tx>,
     root: BucketRoot<'tx>,
     /// The pages from the root to the current leaf, each with the index of the selected element. Empty if there is no
@@ -34,12 +34,12 @@ impl<'tx> Cursor<'tx> {
     }
 
     /// Moves to the first key.
-    pub fn first(&mut self) -> Result<Option<Pair<'tx>>, BoltError> {
+    pub(crate) fn first(&mut self) -> Result<Option<Pair<'tx>>, BoltError> {
         self.descend(|_| Ok(0))
     }
 
     /// Moves to the last key.
-    pub fn last(&mut self) -> Result<Option<Pair<'tx>>, BoltError> {
+    pub(crate) fn last(&mut self) -> Result<Option<Pair<'tx>>, BoltError> {
         let pages = self.pages;
         self.descend(|page| {
             let mut index = page.count().saturating_sub(1);
@@ -52,19 +52,19 @@ impl<'tx> Cursor<'tx> {
     }
 
     /// Moves to the first key at or after `key`.
-    pub fn seek(&mut self, key: &[u8]) -> Result<Option<Pair<'tx>>, BoltError> {
+    pub(crate) fn seek(&mut self, key: &[u8]) -> Result<Option<Pair<'tx>>, BoltError> {
         self.descend(|page| if page.is_leaf { Ok(page.search(key)?.0) } else { page.child_for(key) })
     }
 
     /// Moves to the first key of the leaf whose range contains `key`. No keys in the leaf are compared, so a damaged
     /// key cannot hide other keys of that leaf. Empty leaves are skipped.
-    pub fn seek_leaf(&mut self, key: &[u8]) -> Result<Option<Pair<'tx>>, BoltError> {
+    pub(crate) fn seek_leaf(&mut self, key: &[u8]) -> Result<Option<Pair<'tx>>, BoltError> {
         self.descend(|page| if page.is_leaf || page.branch_key(0)? == key { Ok(0) } else { page.child_for(key) })
     }
 
     /// Moves to the next key.
     #[allow(clippy::should_implement_trait, reason = "can fail, and callers also need the cursor")]
-    pub fn next(&mut self) -> Result<Option<Pair<'tx>>, BoltError> {
+    pub(crate) fn next(&mut self) -> Result<Option<Pair<'tx>>, BoltError> {
         if !self.has_started {
             return self.first();
         }
@@ -83,13 +83,13 @@ impl<'tx> Cursor<'tx> {
     }
 
     /// Returns true if the current element is a nested bucket.
-    pub fn is_bucket(&self) -> bool {
+    pub(crate) fn is_bucket(&self) -> bool {
         self.element.is_some_and(|element| element.is_bucket())
     }
 
     /// Returns the number of the page that contains the current key, for use in messages. Returns `None` if there is no
     /// current key.
-    pub fn page(&self) -> Option<u64> {
+    pub(crate) fn page(&self) -> Option<u64> {
         self.path.last().map(|(leaf, _)| leaf.id)
     }
 

@@ -6,8 +6,7 @@ use thiserror::Error;
 
 /// An error of the file, or an invalid request of a caller.
 #[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum BoltError {
+pub(crate) enum BoltError {
     /// A call to the operating system failed.
     #[error("{path}: {action} failed: {source}")]
     Io {

@@ -21,7 +21,7 @@ impl Db {
     ///
     /// Free pages may be fragmented, or still needed by read transactions. A commit that does not find enough usable
     /// pages grows the file itself.
-    pub fn ensure_free_bytes(&self, bytes: u64) -> Result<(), BoltError> {
+    pub(crate) fn ensure_free_bytes(&self, bytes: u64) -> Result<(), BoltError> {
         let _writer = self.inner.lock_writer()?;
         let needed_bytes = {
             let state = self.inner.state.lock();

@@ -15,61 +15,61 @@ const BUCKETS_MAX: usize = 1_000;
 
 /// Statistics about the pages of a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PageUse {
+pub(crate) struct PageUse {
     /// Page size in bytes.
-    pub page_bytes: u64,
+    pub(crate) page_bytes: u64,
     /// Length of the file in bytes.
-    pub file_bytes: u64,
+    pub(crate) file_bytes: u64,
     /// Pages in the used part of the file, including free pages and the two meta pages.
-    pub pages: u64,
+    pub(crate) pages: u64,
     /// Meta pages.
-    pub meta_pages: u64,
+    pub(crate) meta_pages: u64,
     /// Branch pages, not counting their overflow pages.
-    pub branch_pages: u64,
+    pub(crate) branch_pages: u64,
     /// Leaf pages, not counting their overflow pages.
-    pub leaf_pages: u64,
+    pub(crate) leaf_pages: u64,
     /// Overflow pages of branches and leaves.
-    pub overflow_pages: u64,
+    pub(crate) overflow_pages: u64,
     /// Pages of the freelist, if it is stored in the file.
-    pub freelist_pages: u64,
+    pub(crate) freelist_pages: u64,
     /// Free pages.
-    pub free_pages: u64,
+    pub(crate) free_pages: u64,
     /// Free pages after the last page in use. Truncating the file removes them without moving other pages.
-    pub free_tail_pages: u64,
+    pub(crate) free_tail_pages: u64,
     /// Number of runs of adjacent free pages.
-    pub free_runs: u64,
+    pub(crate) free_runs: u64,
     /// Length of the longest run of free pages.
-    pub longest_free_run_pages: u64,
+    pub(crate) longest_free_run_pages: u64,
     /// Statistics of the individual buckets.
-    pub buckets: Vec<BucketUse>,
+    pub(crate) buckets: Vec<BucketUse>,
 }
 
 /// Statistics about the pages of a bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BucketUse {
+pub(crate) struct BucketUse {
     /// Name of the bucket.
-    pub name: Vec<u8>,
+    pub(crate) name: Vec<u8>,
     /// Number of keys.
-    pub keys: u64,
+    pub(crate) keys: u64,
     /// Bytes of the keys.
-    pub key_bytes: u64,
+    pub(crate) key_bytes: u64,
     /// Bytes of the values.
-    pub value_bytes: u64,
+    pub(crate) value_bytes: u64,
     /// Branch pages.
-    pub branch_pages: u64,
+    pub(crate) branch_pages: u64,
     /// Leaf pages; 0 for an inline bucket.
-    pub leaf_pages: u64,
+    pub(crate) leaf_pages: u64,
     /// Overflow pages of branches and leaves.
-    pub overflow_pages: u64,
+    pub(crate) overflow_pages: u64,
     /// Levels from the root to the leaves; 0 for an inline bucket.
-    pub depth_levels: u64,
+    pub(crate) depth_levels: u64,
     /// Used bytes in the pages of the bucket.
-    pub used_bytes: u64,
+    pub(crate) used_bytes: u64,
 }
 
 impl BucketUse {
     /// Returns the number of all pages of the bucket.
-    pub fn pages(&self) -> u64 {
+    pub(crate) fn pages(&self) -> u64 {
         self.branch_pages + self.leaf_pages + self.overflow_pages
     }
 
@@ -96,7 +96,7 @@ impl BucketUse {
 
 impl ReadTx {
     /// Returns statistics about the pages of the file. Returns an error at the first damaged page.
-    pub fn page_use(&self) -> Result<PageUse, BoltError> {
+    pub(crate) fn page_use(&self) -> Result<PageUse, BoltError> {
         let (meta, pages) = (self.meta(), self.pages());
         let mut found = PageUse {
             page_bytes: u64::from(meta.page_bytes),

@@ -54,49 +54,45 @@ use map::Map;
 use meta::{Meta, NO_FREELIST};
 use page::{Pages, Run};
 
-pub use batch::BATCH_KEYS;
-pub use check::{CheckedPair, Damage, DamagedRange};
-pub use cursor::{Cursor, Pair};
-pub use error::BoltError;
-pub use inspect::{BucketUse, PageUse};
-pub use read::{Bucket, ReadTx};
-pub use reclaim::{Reclaim, ReclaimLimits, ReclaimProgress, ReclaimStep};
-pub use write::WriteTx;
+pub(crate) use batch::BATCH_KEYS;
+pub(crate) use check::{CheckedPair, Damage, DamagedRange};
+pub(crate) use cursor::Cursor;
+pub(crate) use error::BoltError;
+pub(crate) use inspect::{BucketUse, PageUse};
+pub(crate) use read::{Bucket, ReadTx};
+pub(crate) use reclaim::{Reclaim, ReclaimLimits, ReclaimProgress, ReclaimStep};
+pub(crate) use write::WriteTx;
 
 pub(crate) use leaves::{Leaf, LeafPages, LeafReader};
 pub(crate) use walk::KnownLeaves;
 
-// Names of an earlier release.
-#[doc(hidden)]
-pub use self::{CheckedPair as PlacedPair, DamagedRange as DamagedPlace};
-
 /// Longest key, in bytes. bbolt's limit.
-pub const KEY_BYTES_MAX: usize = 32_768;
+pub(crate) const KEY_BYTES_MAX: usize = 32_768;
 /// Longest value, in bytes. bbolt's limit.
-pub const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
+pub(crate) const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 
 /// Options for opening a file.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// Address space reserved for the memory map, in bytes. It limits the size of the file: a larger existing file can
     /// be opened, but cannot grow. The map is smaller if the process has too little address space.
-    pub map_bytes_max: u64,
+    pub(crate) map_bytes_max: u64,
 }
 
 /// Statistics of one commit.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct CommitStats {
+pub(crate) struct CommitStats {
     /// Bytes written.
-    pub bytes_written: u64,
+    pub(crate) bytes_written: u64,
     /// Time spent merging changed nodes and encoding them as pages.
-    pub spill: Duration,
+    pub(crate) spill: Duration,
     /// Time spent in writes and syncs.
-    pub write: Duration,
+    pub(crate) write: Duration,
 }
 
 /// A handle to an open file. Cheap to clone; all clones refer to the same file.
 #[derive(Clone)]
-pub struct Db {
+pub(crate) struct Db {
     inner: Arc<Inner>,
 }
 
@@ -200,14 +196,14 @@ impl Db {
     ///
     /// Opening a file that was closed with [`Db::close`] takes time proportional to the number of free pages. Opening
     /// any other file takes time proportional to the number of all pages.
-    pub fn open(disk: Arc<dyn Disk>, path: &Path, options: &Options) -> Result<Db, BoltError> {
+    pub(crate) fn open(disk: Arc<dyn Disk>, path: &Path, options: &Options) -> Result<Db, BoltError> {
         open::open(&*disk, path, options, &|_| None)
     }
 
     /// Opens the last commit of a file for reading, without writing to the file. Only one meta page and the length of
     /// the file are checked. Several processes can open a file this way at the same time. Returns [`BoltError::Locked`]
     /// if a process has the file open for writing.
-    pub fn open_read_only(disk: &Arc<dyn Disk>, path: &Path) -> Result<ReadTx, BoltError> {
+    pub(crate) fn open_read_only(disk: &Arc<dyn Disk>, path: &Path) -> Result<ReadTx, BoltError> {
         open::open_read_only(&**disk, path)
     }
 
@@ -218,12 +214,8 @@ impl Db {
 
     /// Opens a replacement file with the same options. Later errors report the current file's path, because the caller
     /// will rename the replacement to that path.
-    pub fn open_replacement(&self, disk: &dyn Disk, path: &Path) -> Result<Db, BoltError> {
-        self.open_known_replacement(disk, path, &|_| None)
-    }
-
-    /// Like [`Db::open_replacement`], without reading the known leaves.
-    pub(crate) fn open_known_replacement(
+    /// Does not read the known leaves.
+    pub(crate) fn open_replacement(
         &self,
         disk: &dyn Disk,
         path: &Path,
@@ -246,24 +238,24 @@ impl Db {
     }
 
     /// Returns the path of the file.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.inner.path
     }
 
     /// Begins a read transaction at the last commit. Never blocks on the writer's I/O.
-    pub fn read(&self) -> Result<ReadTx, BoltError> {
+    pub(crate) fn read(&self) -> Result<ReadTx, BoltError> {
         Ok(ReadTx::open(Arc::clone(&self.inner)))
     }
 
     /// Begins the write transaction. Blocks until the previous one has ended.
-    pub fn write(&self) -> Result<WriteTx<'_>, BoltError> {
+    pub(crate) fn write(&self) -> Result<WriteTx<'_>, BoltError> {
         WriteTx::begin(&self.inner)
     }
 
     /// Stores the freelist in the file, so that the next open does not have to rebuild it. If another handle commits
     /// later, the stored freelist is removed again. The file itself is closed when the last handle and the last read
     /// transaction are dropped.
-    pub fn close(self) -> Result<(), BoltError> {
+    pub(crate) fn close(self) -> Result<(), BoltError> {
         let tx = self.write()?;
         if !self.has_stored_freelist() {
             tx.force_commit(true)?;
@@ -274,42 +266,36 @@ impl Db {
     /// Runs one step of shrinking the file: a small write transaction, or a truncation of the free end; see
     /// [`Reclaim`]. Does not wait for readers. After [`BoltError::Io`] all later writes are refused, as after a failed
     /// commit. After any other error the file is unchanged.
-    pub fn reclaim_step(&self, reclaim: &mut Reclaim) -> Result<ReclaimStep, BoltError> {
+    pub(crate) fn reclaim_step(&self, reclaim: &mut Reclaim) -> Result<ReclaimStep, BoltError> {
         reclaim.step(&self.inner)
     }
 
     /// Returns true if the last commit stored the freelist in the file, as [`Db::close`] does.
-    pub fn has_stored_freelist(&self) -> bool {
+    pub(crate) fn has_stored_freelist(&self) -> bool {
         self.inner.state.lock().meta.freelist != NO_FREELIST
     }
 
     /// Returns the number of bytes allocated after the used part of the file.
-    pub fn unused_end_bytes(&self) -> u64 {
+    pub(crate) fn unused_end_bytes(&self) -> u64 {
         self.inner.state.lock().unused_end_bytes()
     }
 
     /// Returns the size of the file in bytes.
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.inner.state.lock().file_bytes
     }
 
     /// Returns the total size of the pages in use as of the last commit, in bytes. Free pages are not included.
-    pub fn size_in_use_bytes(&self) -> u64 {
+    pub(crate) fn size_in_use_bytes(&self) -> u64 {
         let state = self.inner.state.lock();
         state.file_bytes.saturating_sub(state.free_bytes())
     }
 
     /// Returns the size in bytes of freed pages that cannot be reused yet: an open read transaction may still need
     /// them, or the last commit freed them. Blocks until no write transaction is open.
-    pub fn pending_bytes(&self) -> u64 {
+    pub(crate) fn pending_bytes(&self) -> u64 {
         let pages = self.inner.writer.lock().freelist.pending_pages();
         pages.saturating_mul(u64::from(self.inner.state.lock().meta.page_bytes))
-    }
-
-    /// Returns the number of bytes that commits can still use: free pages, the unused end of the file, and the space by
-    /// which the file can grow. Includes freed pages that open read transactions may still need.
-    pub fn free_bytes(&self) -> Result<u64, BoltError> {
-        Ok(self.growth()?.bytes.saturating_add(self.inner.state.lock().free_bytes()))
     }
 
     /// Returns the length up to which the file can grow, in bytes.
@@ -323,7 +309,7 @@ impl Db {
     }
 
     /// Returns the number of open read transactions.
-    pub fn open_reads(&self) -> u64 {
+    pub(crate) fn open_reads(&self) -> u64 {
         self.inner.state.lock().readers.values().map(|readers| readers.count).sum()
     }
 }

@@ -16,7 +16,7 @@ use super::{
 ///
 /// It may outlive the `Db` handle and move between threads. Pages that later commits free cannot be reused while it is
 /// open, so the file grows. Drop it as soon as possible.
-pub struct ReadTx {
+pub(crate) struct ReadTx {
     inner: Arc<Inner>,
     meta: Meta,
 }
@@ -37,12 +37,12 @@ impl ReadTx {
     }
 
     /// Returns the top-level bucket with this name, if it exists.
-    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_>>, BoltError> {
+    pub(crate) fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_>>, BoltError> {
         self.root().bucket(name)
     }
 
     /// Returns the root bucket, whose keys are the names of the top-level buckets.
-    pub fn root(&self) -> Bucket<'_> {
+    pub(crate) fn root(&self) -> Bucket<'_> {
         Bucket { pages: self.pages(), root: BucketRoot::Page(self.meta.root) }
     }
 
@@ -92,14 +92,14 @@ impl Drop for ReadTx {
 
 /// A bucket in a read transaction. The slices it returns live as long as the borrow of the transaction.
 #[derive(Clone, Copy, Debug)]
-pub struct Bucket<'tx> {
+pub(crate) struct Bucket<'tx> {
     pub(super) pages: Pages<'tx>,
     pub(super) root: BucketRoot<'tx>,
 }
 
 impl<'tx> Bucket<'tx> {
     /// Returns the value of a key, or `None` if the key does not exist or is a nested bucket.
-    pub fn get(&self, key: &[u8]) -> Result<Option<&'tx [u8]>, BoltError> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<&'tx [u8]>, BoltError> {
         let found = self.root.find(&self.pages, key)?;
         Ok(found.filter(|(_, element)| !element.is_bucket()).map(|(_, element)| element.value()))
     }
@@ -116,7 +116,7 @@ impl<'tx> Bucket<'tx> {
 
     /// Returns the values of keys in the same order, up to the first key that does not exist. Faster than a call of
     /// [`get`](Self::get) for each key. All keys have the same length of 16 to 24 bytes.
-    pub fn get_batch<const N: usize>(&self, keys: &[[u8; N]]) -> Result<Vec<&'tx [u8]>, BoltError> {
+    pub(crate) fn get_batch<const N: usize>(&self, keys: &[[u8; N]]) -> Result<Vec<&'tx [u8]>, BoltError> {
         match batch::find_all(&self.pages, self.root.page(&self.pages)?, keys) {
             Some(values) => Ok(values),
             None => keys.iter().map_while(|key| self.get(key).transpose()).collect(),
@@ -124,7 +124,7 @@ impl<'tx> Bucket<'tx> {
     }
 
     /// Returns the nested bucket with this name, if it exists.
-    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'tx>>, BoltError> {
+    pub(crate) fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'tx>>, BoltError> {
         match self.root.find(&self.pages, name)? {
             Some((page, element)) if element.is_bucket() => {
                 let (root, _) = BucketRoot::decode(&self.pages, page, &element)?;
@@ -135,13 +135,13 @@ impl<'tx> Bucket<'tx> {
     }
 
     /// Returns a cursor that is positioned before the first key.
-    pub fn cursor(&self) -> Cursor<'tx> {
+    pub(crate) fn cursor(&self) -> Cursor<'tx> {
         Cursor::new(self.pages, self.root)
     }
 
     /// Returns keys that split the bucket into parts of similar size, in ascending order, so that several threads can
     /// scan it. Returns at least `keys_min` keys if the bucket is large enough, and none if it is a single leaf.
-    pub fn split_keys(&self, keys_min: usize) -> Result<Vec<&'tx [u8]>, BoltError> {
+    pub(crate) fn split_keys(&self, keys_min: usize) -> Result<Vec<&'tx [u8]>, BoltError> {
         let root = self.root.page(&self.pages)?;
         let (mut keys, mut level) = (Vec::new(), vec![root]);
         for _ in 0..DEPTH_LEVELS_MAX {

@@ -33,23 +33,23 @@ const SLIDE_PAGES_MIN: u64 = 48;
 
 /// Limits for shrinking a file: how far it goes, and how much one step does.
 #[derive(Clone, Debug)]
-pub struct ReclaimLimits {
+pub(crate) struct ReclaimLimits {
     /// Free pages that may be left in the file, in percent of the pages in use.
-    pub kept_free_percent: u64,
+    pub(crate) kept_free_percent: u64,
     /// Fraction of a page that merged leaves fill, from 0.1 to 1.0.
-    pub fill: f64,
+    pub(crate) fill: f64,
     /// Maximum number of leaves that are merged to save one leaf. With a smaller value less is written, but more leaves
     /// stay sparse.
-    pub merged_per_saved_max: usize,
+    pub(crate) merged_per_saved_max: usize,
     /// Maximum number of pages that one step moves, not counting the branches above them. At least one page is moved,
     /// regardless of its size.
-    pub step_pages_max: u64,
+    pub(crate) step_pages_max: u64,
     /// Maximum number of bytes that one step moves.
-    pub step_bytes_max: u64,
+    pub(crate) step_bytes_max: u64,
     /// Maximum number of pages that one step reads to find pages to move.
-    pub step_reads_max: u64,
+    pub(crate) step_reads_max: u64,
     /// Maximum number of bytes that one step truncates.
-    pub step_truncated_bytes_max: u64,
+    pub(crate) step_truncated_bytes_max: u64,
 }
 
 impl Default for ReclaimLimits {
@@ -75,7 +75,7 @@ impl ReclaimLimits {
 
 /// Progress after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReclaimProgress {
+pub(crate) enum ReclaimProgress {
     /// More steps are needed.
     More,
     /// More steps are needed, but only after the read transactions that are open now have ended. They may still need
@@ -87,13 +87,13 @@ pub enum ReclaimProgress {
 
 /// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReclaimStep {
+pub(crate) struct ReclaimStep {
     /// Progress after this step.
-    pub progress: ReclaimProgress,
+    pub(crate) progress: ReclaimProgress,
     /// Number of pages that were moved or merged, not counting the branches above them.
-    pub pages_moved: u64,
+    pub(crate) pages_moved: u64,
     /// Number of bytes that were truncated from the file.
-    pub bytes_truncated: u64,
+    pub(crate) bytes_truncated: u64,
 }
 
 impl From<ReclaimProgress> for ReclaimStep {
@@ -104,7 +104,7 @@ impl From<ReclaimProgress> for ReclaimStep {
 
 /// State of one run that shrinks a file. Other commits can happen between two steps.
 #[derive(Clone, Debug)]
-pub struct Reclaim {
+pub(crate) struct Reclaim {
     limits: ReclaimLimits,
     phase: Phase,
     position: Position,
@@ -159,7 +159,7 @@ struct Tree {
 
 impl Reclaim {
     /// Creates a run that merges sparse leaves, moves pages towards the start of the file, and truncates the free end.
-    pub fn new(limits: ReclaimLimits) -> Reclaim {
+    pub(crate) fn new(limits: ReclaimLimits) -> Reclaim {
         Reclaim {
             limits,
             phase: Phase::Merge,
@@ -173,7 +173,7 @@ impl Reclaim {
     }
 
     /// Creates a run that only truncates the free end of the file, without moving pages.
-    pub fn truncate_only(limits: ReclaimLimits) -> Reclaim {
+    pub(crate) fn truncate_only(limits: ReclaimLimits) -> Reclaim {
         Reclaim { phase: Phase::Truncate, ..Reclaim::new(limits) }
     }
 

@@ -12,14 +12,14 @@ use super::{
 
 impl ReadTx {
     /// Returns the length of the snapshot that [`read_snapshot`](Self::read_snapshot) reads, in bytes.
-    pub fn snapshot_bytes(&self) -> u64 {
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
         self.meta().used_bytes()
     }
 
     /// Reads bytes of the snapshot into `buf`, starting at `offset`. Returns the number of bytes read, which is less
     /// than the length of `buf` only at the end of the snapshot. bbolt can open the snapshot, and rebuilds its
     /// freelist.
-    pub fn read_snapshot(&self, offset: u64, buf: &mut [u8]) -> Result<usize, BoltError> {
+    pub(crate) fn read_snapshot(&self, offset: u64, buf: &mut [u8]) -> Result<usize, BoltError> {
         let left = self.snapshot_bytes().saturating_sub(offset);
         let wanted = usize::try_from(left).map_or(buf.len(), |left| left.min(buf.len()));
         let mut done = 0;

@@ -21,7 +21,7 @@ const FILL_MAX: f64 = 1.0;
 
 /// The write transaction. Only one can be open at a time. Dropping it without a commit discards its changes.
 #[derive(Debug)]
-pub struct WriteTx<'db> {
+pub(crate) struct WriteTx<'db> {
     pub(super) inner: &'db Inner,
     pub(super) writer: MutexGuard<'db, Writer>,
     /// The commit that this transaction is based on.
@@ -56,7 +56,7 @@ impl<'db> WriteTx<'db> {
     }
 
     /// Creates a top-level bucket if it does not exist.
-    pub fn create_bucket_if_missing(&mut self, name: &[u8]) -> Result<(), BoltError> {
+    pub(crate) fn create_bucket_if_missing(&mut self, name: &[u8]) -> Result<(), BoltError> {
         check_key(name)?;
         match self.bucket(name) {
             Err(BoltError::BucketNotFound { .. }) => {
@@ -71,13 +71,13 @@ impl<'db> WriteTx<'db> {
 
     /// Sets how full the bucket's pages are when this transaction splits them, from 0.1 to 1.0. Values outside of this
     /// range are clamped. The default is 0.5. etcd uses 0.9 for the bucket where keys are only appended.
-    pub fn set_fill_percent(&mut self, bucket: &[u8], fill: f64) -> Result<(), BoltError> {
+    pub(crate) fn set_fill_percent(&mut self, bucket: &[u8], fill: f64) -> Result<(), BoltError> {
         self.bucket(bucket)?.fill = fill.clamp(FILL_MIN, FILL_MAX);
         Ok(())
     }
 
     /// Sets the value of a key. Returns an error if the bucket does not exist or the key is a nested bucket.
-    pub fn put(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), BoltError> {
+    pub(crate) fn put(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), BoltError> {
         check_key(key)?;
         if value.len() > VALUE_BYTES_MAX {
             return Err(BoltError::ValueTooLarge { bytes: value.len() });
@@ -89,7 +89,7 @@ impl<'db> WriteTx<'db> {
     }
 
     /// Removes a key, if it exists. Returns an error if the bucket does not exist or the key is a nested bucket.
-    pub fn delete(&mut self, bucket: &[u8], key: &[u8]) -> Result<(), BoltError> {
+    pub(crate) fn delete(&mut self, bucket: &[u8], key: &[u8]) -> Result<(), BoltError> {
         let pages = self.pages;
         let bucket = self.bucket(bucket)?;
         bucket.changed |= bucket.root.node(&pages)?.remove(&pages, key)?;
@@ -107,7 +107,7 @@ impl<'db> WriteTx<'db> {
     /// If there are no changes, nothing is written. If the file cannot grow, the transaction is rolled back and the
     /// file stays usable. After any other I/O error, all later writes fail with [`BoltError::Poisoned`], but the last
     /// commit can still be read.
-    pub fn commit(self) -> Result<CommitStats, BoltError> {
+    pub(crate) fn commit(self) -> Result<CommitStats, BoltError> {
         if self.buckets.values().any(|bucket| bucket.changed) {
             self.force_commit(false)
         } else {

@@ -30,7 +30,6 @@ use std::{ffi::OsString, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-pub use self::serve::embedding::InvalidFlags;
 use self::{
     client::leading_options,
     diagnostics::{check, doctor, inspect, status},
@@ -142,7 +141,7 @@ pub fn run() -> ExitCode {
     }
     match command {
         Command::Serve(flags) => match member_config(&flags, &merged) {
-            Ok(config) => server::process::run_with(config),
+            Ok(config) => server::process::run(config),
             Err(error) => failed(error, EXIT_USAGE),
         },
         Command::Config(ConfigCommand::Print(flags)) => config_print::run(&flags, &merged),
@@ -185,16 +184,6 @@ fn print_clap_message(error: &clap::Error) -> ExitCode {
         // The output is closed.
         Err(_) => ExitCode::from(EXIT_USAGE),
     }
-}
-
-/// Returns the settings for the given flags, for fuzz targets and for the benchmark in `benches/instructions`.
-#[cfg(any(fuzzing, feature = "instructions"))]
-#[doc(hidden)]
-pub fn config_of(flags: &[&str]) -> crate::config::Config {
-    let Command::Serve(flags) = Cli::parse_from(["revgate", "serve"].iter().chain(flags)).command else {
-        unreachable!("the command line contains serve");
-    };
-    settings::config(&flags).expect("the callers pass valid flags").config
 }
 
 /// Inserts `serve` if the command line has no command, unless its first flag belongs to `revgate` itself.

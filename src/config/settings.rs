@@ -1,25 +1,90 @@
-//! The complete settings of a member: a [`Config`], and the settings that it cannot hold.
-//!
-//! Programs build a `Config` field by field, so a new field would break them. New settings go into [`Settings`], whose
-//! fields are private.
+//! The settings of a member, and those of its features.
 
-use std::{
-    ops::{Deref, DerefMut},
-    path::PathBuf,
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
 use hyper::HeaderMap;
 
-use super::{CONNECTIONS_MAX_DEFAULT, Config, ListenUrl, TlsPolicies};
+use super::{
+    AuthTokens, AutoCompaction, InitialCluster, ListenUrl, PeerConfig, SlowRequestLog, TracingConfig, Transport,
+};
 
-/// All settings of a member. Dereferences to its [`Config`].
-///
-/// [`Settings::from_flags`] accepts every flag of `revgate serve`. A conversion from a `Config` uses the defaults of the
-/// flags that `Config` has no field for.
+/// All settings of a member. [`Settings::from_flags`] creates them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    pub(crate) config: Config,
+    /// The member's name.
+    pub(crate) name: String,
+    /// Directory that holds all data of the member.
+    pub(crate) data_dir: PathBuf,
+    /// Listeners for clients.
+    pub(crate) listen_client_urls: Vec<ListenUrl>,
+    /// Listeners that serve only health probes, metrics and debug reports.
+    pub(crate) listen_metrics_urls: Vec<ListenUrl>,
+    /// Settings of client connections.
+    pub(crate) transport: Transport,
+    /// Client URLs that the member advertises in the member list.
+    pub(crate) advertise_client_urls: Vec<String>,
+    /// Connections between members.
+    pub(crate) peers: PeerConfig,
+    /// Members of a new cluster, including this one.
+    pub(crate) initial_cluster: InitialCluster,
+    /// Token that distinguishes clusters with equal URLs. Member and cluster ids depend on it.
+    pub(crate) initial_cluster_token: String,
+    /// Applied entries between two purges of the log.
+    pub(crate) snapshot_count: u64,
+    /// Number of entries that a purge keeps, so that slow followers can catch up.
+    pub(crate) snapshot_catchup_entries: u64,
+    /// Number of log segments that are kept after all their entries were purged.
+    pub(crate) wals_max: usize,
+    /// Size of a log segment, in bytes. The first segments of a log are smaller.
+    pub(crate) wal_segment_bytes: u64,
+    /// Time between heartbeats of the leader.
+    pub(crate) heartbeat_interval: Duration,
+    /// Time without a heartbeat after which followers elect a new leader.
+    pub(crate) election_timeout: Duration,
+    /// Quota: if the data file uses this many bytes, writes that add data are refused. Negative means no limit.
+    pub(crate) quota_backend_bytes: i64,
+    /// A member disarms its own NOSPACE alarm when less than this percentage of the quota is used. With `None`, an
+    /// operator must disarm the alarm, as in etcd.
+    pub(crate) nospace_low_water_percent: Option<u8>,
+    /// Longest time between two commits of the data file while there are changes to commit.
+    pub(crate) backend_batch_interval: Duration,
+    /// Number of operations after which the data file is committed immediately.
+    pub(crate) backend_batch_limit: usize,
+    /// Maximum number of compares, and of operations, in one transaction.
+    pub(crate) txn_ops_max: usize,
+    /// Largest encoded proposal, in bytes.
+    pub(crate) request_bytes_max: usize,
+    /// Maximum number of client connections.
+    pub(crate) connections_max: usize,
+    /// True if metrics with many series are exported too.
+    pub(crate) extensive_metrics: bool,
+    /// Automatic compaction of the history.
+    pub(crate) auto_compaction: AutoCompaction,
+    /// Batch size of a compaction, in revisions. One commit covers up to ten batches.
+    pub(crate) compaction_batch_limit: usize,
+    /// Pause of a compaction after ten batches. After fewer batches, the pause is shorter in proportion.
+    pub(crate) compaction_sleep_interval: Duration,
+    /// Longest time that a compaction waits for running reads below its revision before it aborts them.
+    pub(crate) compaction_reads_wait: Duration,
+    /// The data file is shrunk automatically if more than this percentage and more than `reclaim_free_bytes` of it are
+    /// free. 0 turns this off.
+    pub(crate) reclaim_free_percent: u64,
+    /// The data file is not shrunk automatically if at most this many bytes are free.
+    pub(crate) reclaim_free_bytes: u64,
+    /// Time between two progress notifications to an idle watcher that requested them.
+    pub(crate) watch_progress_notify_interval: Duration,
+    /// Commands that take longer than this to apply are counted and logged.
+    pub(crate) warning_apply_duration: Duration,
+    /// Logging of slow requests.
+    pub(crate) request_log: SlowRequestLog,
+    /// Export of traces; `None` turns it off.
+    pub(crate) tracing: Option<TracingConfig>,
+    /// Kind of the tokens that users get when they log in.
+    pub(crate) auth_tokens: AuthTokens,
+    /// bcrypt cost of a password hash: 2^cost rounds.
+    pub(crate) bcrypt_cost: u32,
+    /// Longest time that a stopping member waits for its clients.
+    pub(crate) drain_timeout: Duration,
     /// Directory of the log, if it is not inside the data dir.
     pub(crate) wal_dir: Option<PathBuf>,
     /// Reasons why the flags do not allow a first start, each with its flag. A member with data ignores them.
@@ -28,7 +93,7 @@ pub struct Settings {
     pub(crate) listen_client_http_urls: Vec<ListenUrl>,
     /// Maximum number of open streams on one HTTP/2 connection of a client.
     pub(crate) streams_max: Option<u32>,
-    /// True if a flag, a variable or a file has set the limit of connections.
+    /// True if a flag, a variable or a file has set the limit of connections. It then applies even beyond the memory.
     pub(crate) is_connections_max_given: bool,
     /// True if no file is synced.
     pub(crate) skips_syncs: bool,
@@ -36,8 +101,6 @@ pub struct Settings {
     pub(crate) skips_quorum_check: bool,
     /// True if the program was started under the name `etcd`.
     pub(crate) is_named_etcd: bool,
-    /// Rules for TLS, in addition to the certificate files.
-    pub(crate) tls: TlsPolicies,
     pub(crate) integrity: IntegrityConfig,
     pub(crate) backup: Option<BackupConfig>,
     pub(crate) follow: Option<FollowConfig>,
@@ -215,51 +278,18 @@ impl Default for IntegrityConfig {
 }
 
 impl Settings {
-    /// Returns true if the limit of connections applies even if they do not fit into the memory.
-    pub(crate) fn has_explicit_connections_max(&self) -> bool {
-        self.is_connections_max_given || self.connections_max != CONNECTIONS_MAX_DEFAULT
+    /// Returns the time after which a request fails with a timeout: five seconds for the disk, plus two election
+    /// timeouts.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_secs(5) + 2 * self.election_timeout
     }
-}
 
-impl From<Config> for Settings {
-    fn from(config: Config) -> Settings {
-        Settings {
-            config,
-            wal_dir: None,
-            first_start_errors: Vec::new(),
-            listen_client_http_urls: Vec::new(),
-            streams_max: None,
-            is_connections_max_given: false,
-            skips_syncs: false,
-            skips_quorum_check: false,
-            is_named_etcd: false,
-            tls: TlsPolicies::default(),
-            integrity: IntegrityConfig::default(),
-            backup: None,
-            follow: None,
-            oidc: None,
-            trace_options: TraceOptions::default(),
-            root_password: None,
-            quorum_wait: Duration::ZERO,
-            serves_hooks: false,
-            publishes_prefixes: false,
-            compacts_before_full: None,
-            repairing_from: None,
-            upgrade_hold: Duration::from_secs(24 * 3600),
-        }
-    }
-}
-
-impl Deref for Settings {
-    type Target = Config;
-
-    fn deref(&self) -> &Config {
-        &self.config
-    }
-}
-
-impl DerefMut for Settings {
-    fn deref_mut(&mut self) -> &mut Config {
-        &mut self.config
+    /// Returns the lowest TTL of a lease, in seconds. A new leader can be elected before such a lease expires.
+    pub(crate) fn lease_ttl_min_secs(&self) -> i64 {
+        let election_ticks = self.election_timeout.as_millis() / self.heartbeat_interval.as_millis().max(1);
+        let shortest = Duration::from_millis(
+            u64::try_from((election_ticks * 3).div_ceil(2) * self.heartbeat_interval.as_millis()).unwrap_or(u64::MAX),
+        );
+        i64::try_from(shortest.as_millis().div_ceil(1000)).unwrap_or(i64::MAX)
     }
 }

@@ -2,13 +2,6 @@
 
 use std::path::PathBuf;
 
-/// Rules for the connections of clients and of peers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TlsPolicies {
-    pub(crate) clients: TlsPolicy,
-    pub(crate) peers: TlsPolicy,
-}
-
 /// Rules for one kind of connection. The default adds none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TlsPolicy {

@@ -6,8 +6,7 @@ use crate::wal::WalError;
 
 /// An error from starting or stopping the consensus module.
 #[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum ConsensusError {
+pub(crate) enum ConsensusError {
     /// An error of the write-ahead log.
     #[error(transparent)]
     Wal(#[from] WalError),

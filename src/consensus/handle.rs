@@ -13,7 +13,7 @@ use super::{
     demand::demand_of,
     error::ConsensusError,
     leadership::Follower,
-    network::transport::{NoPeers, PeerError, Transport},
+    network::transport::{PeerError, Transport},
     proposer::ProposalCost,
     raft_thread::{self, ConsensusOptions, Member, Parts},
 };
@@ -43,28 +43,28 @@ const APPLY_LAG_PRIORITY_ENTRIES_MAX: u64 = 10_000;
 
 /// Raft state of this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub(crate) struct Status {
     /// Id of the leader, or 0 if there is none.
-    pub leader: u64,
+    pub(crate) leader: u64,
     /// Current term.
-    pub term: u64,
+    pub(crate) term: u64,
     /// Index of the last entry in the log.
-    pub last_log_index: u64,
+    pub(crate) last_log_index: u64,
     /// Index of the last entry that the cluster has committed. This member may not have the entry yet.
-    pub cluster_committed: u64,
+    pub(crate) cluster_committed: u64,
     /// Index of the last committed entry in the log of this member.
-    pub committed: u64,
+    pub(crate) committed: u64,
     /// Index of the last applied entry.
-    pub applied: u64,
+    pub(crate) applied: u64,
     /// True if this member is the leader.
-    pub is_leader: bool,
+    pub(crate) is_leader: bool,
 }
 
 /// A handle to the running Raft member. Cheap to clone.
 ///
 /// The member stops on [`Consensus::shutdown`], or when the last clone is dropped.
 #[derive(Clone)]
-pub struct Consensus {
+pub(crate) struct Consensus {
     pub(super) inner: Arc<Inner>,
 }
 
@@ -88,19 +88,8 @@ impl Consensus {
     /// Opens the log, starts an election, and applies the entries that the backend file does not hold yet.
     ///
     /// A sole voter wins the election immediately, and is ready for reads and writes when this function returns.
-    pub async fn start(
-        options: ConsensusOptions,
-        disk: Arc<dyn Disk>,
-        store: Store,
-        applier: Applier,
-        metrics: &Metrics,
-    ) -> Result<Consensus, ConsensusError> {
-        Consensus::start_with_peers(Arc::new(NoPeers), options, disk, store, applier, metrics).await
-    }
-
-    /// Like [`start`](Self::start), with a network to other members. If there are other voters, returns before the
-    /// cluster has a leader.
-    pub async fn start_with_peers(
+    /// With other voters, it returns before the cluster has a leader.
+    pub(crate) async fn start(
         transport: Arc<dyn Transport>,
         options: ConsensusOptions,
         disk: Arc<dyn Disk>,
@@ -125,13 +114,13 @@ impl Consensus {
     ///
     /// An error does not always mean that the command was refused. After a timeout, a change of the leader, a shutdown
     /// or an internal failure, it may still be applied. After [`ApiError::AnswerDropped`], it was applied.
-    pub async fn propose(&self, command: InternalRaftRequest) -> Result<Applied, ApiError> {
+    pub(crate) async fn propose(&self, command: InternalRaftRequest) -> Result<Applied, ApiError> {
         self.propose_timed(command, ProposalCost::default()).await.0
     }
 
     /// Like [`propose`](Self::propose), but also returns how long the command spent in each stage. The times are `None`
     /// if the command never reached the applier.
-    pub fn propose_timed(
+    pub(crate) fn propose_timed(
         &self,
         command: InternalRaftRequest,
         cost: ProposalCost,
@@ -180,12 +169,12 @@ impl Consensus {
     }
 
     /// Returns the age of the oldest write that is in a log entry and not yet applied.
-    pub fn oldest_write_age(&self) -> Option<Duration> {
+    pub(crate) fn oldest_write_age(&self) -> Option<Duration> {
         self.inner.member.proposals.oldest_age()
     }
 
     /// Returns the reason why the log or the backend file cannot grow, or `None` if both can.
-    pub fn disk_full_reason(&self) -> Option<String> {
+    pub(crate) fn disk_full_reason(&self) -> Option<String> {
         self.space().full_reason()
     }
 
@@ -219,7 +208,7 @@ impl Consensus {
 
     /// Waits until a local read sees every write that was acknowledged before this call. Concurrent callers share one
     /// request to the leader.
-    pub async fn ensure_linearizable(&self) -> Result<(), ApiError> {
+    pub(crate) async fn ensure_linearizable(&self) -> Result<(), ApiError> {
         let status = &self.inner.member.status;
         if status.is_ready() && !status.has_learners() {
             return Ok(());
@@ -233,12 +222,12 @@ impl Consensus {
     }
 
     /// Returns the current term. Unlike [`status`](Self::status), it takes no lock.
-    pub fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         self.inner.member.status.term()
     }
 
     /// Returns the Raft state of this member.
-    pub fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let status = &self.inner.member.status;
         Status {
             leader: self.inner.member.leadership.leader.borrow().unwrap_or(0),
@@ -252,7 +241,7 @@ impl Consensus {
     }
 
     /// Waits until there has been no leader for `limit` without interruption.
-    pub async fn leaderless(&self, limit: Duration) {
+    pub(crate) async fn leaderless(&self, limit: Duration) {
         let mut leader = self.inner.member.leadership.leader.subscribe();
         while leader.wait_for(Option::is_none).await.is_ok() {
             // Boxed, because every idle watch holds this future.
@@ -263,17 +252,21 @@ impl Consensus {
     }
 
     /// Returns the current term if this member was elected in it, even if it has lost its quorum since.
-    pub fn elected_term(&self) -> Option<u64> {
+    pub(crate) fn elected_term(&self) -> Option<u64> {
         self.inner.member.status.elected_term()
     }
 
     /// Returns the followers of this member. The list is empty unless this member was elected.
-    pub fn followers(&self) -> Vec<Follower> {
+    pub(crate) fn followers(&self) -> Vec<Follower> {
         self.inner.member.leadership.followers()
     }
 
     /// Sends a request to another member. Returns `None` if the call fails.
-    pub async fn ask(&self, member_id: u64, request: control_request::Request) -> Option<control_response::Response> {
+    pub(crate) async fn ask(
+        &self,
+        member_id: u64,
+        request: control_request::Request,
+    ) -> Option<control_response::Response> {
         self.inner.member.leadership.peers.get(member_id).call(request).await.ok()
     }
 
@@ -293,7 +286,7 @@ impl Consensus {
     }
 
     /// Sends a request to the leader. Returns `None` if the call fails, or if no other member is the leader.
-    pub async fn ask_leader(&self, request: control_request::Request) -> Option<control_response::Response> {
+    pub(crate) async fn ask_leader(&self, request: control_request::Request) -> Option<control_response::Response> {
         self.inner.member.leadership.ask_leader(request).await
     }
 
@@ -302,7 +295,7 @@ impl Consensus {
     /// # Errors
     /// Fails with [`ApiError::NotLeader`] if the request was not sent, and with [`ApiError::Timeout`] if its outcome is
     /// unknown.
-    pub async fn forward(
+    pub(crate) async fn forward(
         &self,
         request: control_request::Request,
         limit: Duration,
@@ -318,12 +311,12 @@ impl Consensus {
     }
 
     /// Transfers the leadership to the voter with the longest log, if possible. `reason` is for the log message.
-    pub async fn resign(&self, reason: &str) {
+    pub(crate) async fn resign(&self, reason: &str) {
         self.inner.member.leadership.resign(0, reason).await;
     }
 
     /// Waits until a request that no leader has accepted should be tried again. Fails if the deadline is too close.
-    pub async fn wait_for_retry(&self, deadline: Instant) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_retry(&self, deadline: Instant) -> Result<(), ApiError> {
         self.inner.member.leadership.wait_for_retry(deadline).await
     }
 
@@ -332,31 +325,31 @@ impl Consensus {
     /// # Errors
     /// Fails with [`ApiError::BadLeaderTransferee`] if the target is behind, unreachable, stopping or out of disk
     /// space.
-    pub async fn transfer_leadership(&self, target: u64) -> Result<(), ApiError> {
+    pub(crate) async fn transfer_leadership(&self, target: u64) -> Result<(), ApiError> {
         self.inner.member.leadership.transfer(target).await
     }
 
     /// Prepares a shutdown: transfers the leadership if possible, and stands for no further election.
-    pub async fn retire(&self) {
+    pub(crate) async fn retire(&self) {
         let member = &self.inner.member;
         member.status.retire();
         member.leadership.resign(0, "the member is stopping").await;
     }
 
     /// Returns a receiver of the term in which this member is the leader; `None` while it is not.
-    pub fn leadership(&self) -> watch::Receiver<Option<u64>> {
+    pub(crate) fn leadership(&self) -> watch::Receiver<Option<u64>> {
         self.inner.member.led_term.clone()
     }
 
     /// Waits for a fatal failure, such as a failed sync or a damaged record, and returns the reason. The member must
     /// then stop.
-    pub async fn failed(&self) -> String {
+    pub(crate) async fn failed(&self) -> String {
         self.inner.member.status.failed().await
     }
 
     /// Stops the member, and waits until the library has ended and the log is closed. Pending requests fail with
     /// [`ApiError::Stopped`]. A second call does nothing.
-    pub async fn shutdown(&self) -> Result<(), ConsensusError> {
+    pub(crate) async fn shutdown(&self) -> Result<(), ConsensusError> {
         self.inner.member.stop.send_replace(());
         match self.inner.stopped.lock().await.take() {
             Some(stopped) => {

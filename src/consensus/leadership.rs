@@ -42,15 +42,15 @@ pub(super) type Role = RaftServerMetrics<TypeConfig>;
 
 /// State of a follower, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Follower {
+pub(crate) struct Follower {
     /// Id of the member.
-    pub id: u64,
+    pub(crate) id: u64,
     /// Index of the last entry that the follower has stored durably.
-    pub matched: u64,
+    pub(crate) matched: u64,
     /// True if the follower has responded within the election timeout.
-    pub is_reachable: bool,
+    pub(crate) is_reachable: bool,
     /// True unless the follower is a learner.
-    pub is_voter: bool,
+    pub(crate) is_voter: bool,
 }
 
 pub(super) struct Leadership {

@@ -19,18 +19,18 @@ use crate::{error::ApiError, members::NewMember, space::Work};
 
 /// A copy of the membership that can be edited and proposed.
 #[derive(Clone, Debug)]
-pub struct MembershipDraft {
+pub(crate) struct MembershipDraft {
     /// All voters and learners, by id.
-    pub members: BTreeMap<u64, NewMember>,
+    pub(crate) members: BTreeMap<u64, NewMember>,
     /// Ids of the voters. One proposal may change at most one of them.
-    pub voters: BTreeSet<u64>,
+    pub(crate) voters: BTreeSet<u64>,
     /// Entry from which the copy was made.
     base: Option<LogId>,
 }
 
 impl Consensus {
     /// Returns the newest membership, or `None` while this member has not applied it.
-    pub fn membership(&self) -> Option<MembershipDraft> {
+    pub(crate) fn membership(&self) -> Option<MembershipDraft> {
         let member = &self.inner.member;
         let newest = member.raft.metrics().borrow_watched().membership_config.clone();
         let base = *newest.log_id();
@@ -42,7 +42,7 @@ impl Consensus {
     }
 
     /// Returns true if a follower of this member has the committed entries and can store more.
-    pub async fn is_up_to_date(&self, id: u64) -> bool {
+    pub(crate) async fn is_up_to_date(&self, id: u64) -> bool {
         self.inner.member.leadership.is_up_to_date(id).await
     }
 
@@ -51,7 +51,7 @@ impl Consensus {
     /// # Errors
     /// Fails with [`ApiError::NotLeader`] if this member cannot lead, or if the membership has changed since the draft
     /// was made. The caller may then start again. After [`ApiError::LeaderChanged`], the outcome is unknown.
-    pub async fn propose_membership(&self, draft: MembershipDraft) -> Result<(), ApiError> {
+    pub(crate) async fn propose_membership(&self, draft: MembershipDraft) -> Result<(), ApiError> {
         let MembershipDraft { members, voters, base } = draft;
         self.space().check(Work::Control)?;
         let membership =

@@ -29,10 +29,12 @@ mod state_machine;
 mod tests;
 mod types;
 
-pub(crate) use self::apply_memory::reserve_for_apply;
-pub use self::{
+#[cfg(test)]
+pub(crate) use self::network::no_peers::NoPeers;
+pub(crate) use self::{
+    apply_memory::reserve_for_apply,
     error::ConsensusError,
-    handle::{Consensus, Status},
+    handle::Consensus,
     leadership::Follower,
     membership::MembershipDraft,
     network::{

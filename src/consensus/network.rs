@@ -3,6 +3,8 @@
 pub(super) mod append_stream;
 pub(super) mod heartbeats;
 pub(super) mod incoming;
+#[cfg(test)]
+pub(super) mod no_peers;
 pub(super) mod peers;
 pub(super) mod transport;
 pub(super) mod wire;

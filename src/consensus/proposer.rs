@@ -76,12 +76,12 @@ const FAILOVER_ELECTION_TIMEOUTS: u32 = 3;
 
 /// Resources that a command takes in addition to its encoded size.
 #[derive(Debug, Default)]
-pub struct ProposalCost {
+pub(crate) struct ProposalCost {
     /// Size of the stored values and names that the command writes again, in bytes.
-    pub rewritten_bytes: u64,
+    pub(crate) rewritten_bytes: u64,
     /// Permit that limits concurrent heavy commands. It is released when the command is applied, or when the proposer
     /// gives up on it.
-    pub permit: Option<OwnedSemaphorePermit>,
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 
 /// A [`Response`] with boxed times, which keeps the futures of callers small.

@@ -56,37 +56,37 @@ const QUEUED_COMMITS_MAX: u64 = 1 << 24;
 
 /// Settings of the Raft member.
 #[derive(Clone, Debug)]
-pub struct ConsensusOptions {
+pub(crate) struct ConsensusOptions {
     /// Id of this member.
-    pub member_id: u64,
+    pub(crate) member_id: u64,
     /// Id of the cluster. Opening the log of another cluster fails.
-    pub cluster_id: u64,
+    pub(crate) cluster_id: u64,
     /// Ids of the voters of a new cluster. Empty if this member joins a running cluster.
-    pub initial_voters: BTreeSet<u64>,
+    pub(crate) initial_voters: BTreeSet<u64>,
     /// True to remove all other members at the start, without asking them.
-    pub force_new_cluster: bool,
+    pub(crate) force_new_cluster: bool,
     /// Directory of the write-ahead log.
-    pub wal_dir: PathBuf,
+    pub(crate) wal_dir: PathBuf,
     /// Interval between heartbeats of the leader.
-    pub heartbeat_interval: Duration,
+    pub(crate) heartbeat_interval: Duration,
     /// A follower starts an election if it receives no heartbeat for about this time.
-    pub election_timeout: Duration,
+    pub(crate) election_timeout: Duration,
     /// Time after which a request fails with a timeout.
-    pub request_timeout: Duration,
+    pub(crate) request_timeout: Duration,
     /// Number of entries between two purges of the log, if this is the only member.
-    pub snapshot_count: u64,
+    pub(crate) snapshot_count: u64,
     /// Number of already applied entries to load from the log at startup, so that followers can catch up.
-    pub snapshot_catchup_entries: u64,
+    pub(crate) snapshot_catchup_entries: u64,
     /// Size of a log segment, in bytes.
-    pub wal_segment_bytes: u64,
+    pub(crate) wal_segment_bytes: u64,
     /// Number of log segments that are kept after all their entries were purged.
-    pub wals_max: usize,
+    pub(crate) wals_max: usize,
     /// Maximum size of an encoded command, in bytes.
-    pub request_bytes_max: usize,
+    pub(crate) request_bytes_max: usize,
 }
 
 impl ConsensusOptions {
-    pub(crate) fn new(config: &config::Config, members: &Members, wal_dir: PathBuf) -> ConsensusOptions {
+    pub(crate) fn new(config: &config::Settings, members: &Members, wal_dir: PathBuf) -> ConsensusOptions {
         ConsensusOptions {
             member_id: members.local_id(),
             cluster_id: members.cluster_id(),
@@ -222,16 +222,16 @@ pub(super) async fn run(
 /// Ids of a member and its cluster. They are stored in the log, because a follower replaces its backend file with a
 /// copy of the leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// Id of the member.
-    pub member_id: u64,
+    pub(crate) member_id: u64,
     /// Id of the cluster.
-    pub cluster_id: u64,
+    pub(crate) cluster_id: u64,
 }
 
 impl Identity {
     /// Reads the ids from the log in a directory. Returns `None` if there is no log.
-    pub fn read(disk: &dyn Disk, wal_dir: &Path) -> Result<Option<Identity>, ConsensusError> {
+    pub(crate) fn read(disk: &dyn Disk, wal_dir: &Path) -> Result<Option<Identity>, ConsensusError> {
         let metadata = Wal::metadata(disk, wal_dir)?;
         Ok(metadata.and_then(|metadata| {
             let (member_id, cluster_id) = metadata.split_first_chunk()?;
@@ -273,7 +273,7 @@ pub(super) fn open_log(
     let bytes_max = memory.shares().loaded_log();
     let wanted = wal::Wanted { from_index, needed_index: applied.index, bytes_max, saved_bytes };
     let (wal, recovered) =
-        Wal::open_with(disk, &options.wal_dir, &metadata, wanted, wal_options, Arc::clone(store.space()), metrics)?;
+        Wal::open(disk, &options.wal_dir, &metadata, wanted, wal_options, Arc::clone(store.space()), metrics)?;
     if recovered.metadata != metadata {
         let dir = options.wal_dir.display();
         return Err(ConsensusError::Raft(format!("the log in {dir} belongs to another member or cluster")));

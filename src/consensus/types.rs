@@ -448,7 +448,7 @@ pub(super) fn snapshot_meta(pairs: &[(Bytes, Bytes)], position: LogPosition) -> 
 }
 
 /// Returns the write that sets the voters of a restored backend file, whose new log contains no membership yet.
-pub fn restored_voters(voters: BTreeSet<u64>) -> BucketWrite {
+pub(crate) fn restored_voters(voters: BTreeSet<u64>) -> BucketWrite {
     let membership = Membership::new_with_defaults(vec![voters], []);
     let log_id = log_id_of(LogPosition::RESTORED);
     membership_write(&StoredMembership::new(log_id, membership))

@@ -14,7 +14,7 @@ use rustix::{
 
 /// The access mode for opening a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OpenMode {
+pub(crate) enum OpenMode {
     /// Read an existing file.
     Read,
     /// Read and write an existing file.
@@ -26,7 +26,7 @@ pub enum OpenMode {
 }
 
 /// The file system operations that the engine needs.
-pub trait Disk: Debug + Send + Sync + 'static {
+pub(crate) trait Disk: Debug + Send + Sync + 'static {
     /// Opens or creates a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>>;
     /// Creates a directory and its missing parents, with mode 0700. Succeeds if the directory already exists.
@@ -44,7 +44,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
 }
 
 /// An open file. All offsets and lengths are in bytes.
-pub trait File: Debug + Send + Sync + 'static {
+pub(crate) trait File: Debug + Send + Sync + 'static {
     /// Fills `buf` with the bytes at `offset`. Returns an `UnexpectedEof` error if the file is too short.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
     /// Like [`read_exact_at`](Self::read_exact_at), but bypasses the cache of the operating system if that is possible.
@@ -67,10 +67,6 @@ pub trait File: Debug + Send + Sync + 'static {
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Returns the length of the file.
     fn len(&self) -> io::Result<u64>;
-    /// Returns true if the file is empty.
-    fn is_empty(&self) -> io::Result<bool> {
-        Ok(self.len()? == 0)
-    }
     /// Takes an exclusive advisory lock until the file is closed. Returns false if another process holds a lock.
     fn try_lock_exclusive(&self) -> io::Result<bool>;
     /// Takes a shared advisory lock until the file is closed. Returns false if another process holds an exclusive lock.
@@ -119,7 +115,7 @@ pub(super) fn try_flock(file: BorrowedFd<'_>, operation: FlockOperation) -> io::
 }
 
 /// Returns true if the error reports a full disk, an exceeded quota or an exceeded file size limit.
-pub fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge)
 }
 
@@ -131,7 +127,7 @@ pub(crate) fn is_failed_read(action: &str, error: &io::Error) -> bool {
 
 /// Adds the number of requested bytes to the message of an error that reports a full disk. Returns other errors
 /// unchanged.
-pub fn with_needed_bytes(source: io::Error, bytes: u64) -> io::Error {
+pub(crate) fn with_needed_bytes(source: io::Error, bytes: u64) -> io::Error {
     if !is_full(&source) {
         return source;
     }
@@ -139,11 +135,11 @@ pub fn with_needed_bytes(source: io::Error, bytes: u64) -> io::Error {
 }
 
 /// Maximum size of one write of zeros, in bytes.
-pub const ZEROS_BYTES_MAX: usize = 256 << 10;
+pub(crate) const ZEROS_BYTES_MAX: usize = 256 << 10;
 static ZEROS: [u8; ZEROS_BYTES_MAX] = [0; ZEROS_BYTES_MAX];
 
 /// Writes zeros from offset `from` to offset `to`. Not durable until synced.
-pub fn write_zeros(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
+pub(crate) fn write_zeros(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
     let mut at = from;
     while at < to {
         let bytes = (to - at).min(ZEROS.len() as u64);
@@ -155,7 +151,7 @@ pub fn write_zeros(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
 
 /// Grows a file from length `from` to length `to`, and reserves the space. If the file system does not support that,
 /// zeros are written instead. After an error the file has its old length.
-pub fn grow(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
+pub(crate) fn grow(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
     let outcome = match file.allocate(from, to - from) {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => write_zeros(file, from, to),
         // A refused reservation may keep a part of the space.
@@ -172,7 +168,7 @@ pub fn grow(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
 ///
 /// After `Ok`, `to` is the complete new file, even after a crash. A crash before that leaves either the complete new
 /// file at `to`, or the previous state. Both paths must be in the same directory.
-pub fn durable_rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn durable_rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     disk.open(from, OpenMode::ReadWrite)?.sync_all()?;
     disk.rename(from, to)?;
     let dir = to.parent().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "path has no directory"))?;
@@ -183,7 +179,7 @@ pub fn durable_rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()>
 ///
 /// The directories are created and synced one by one, from the outermost. So if an earlier process was interrupted,
 /// only the innermost existing directory can lack a sync. That sync is done first.
-pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+pub(crate) fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     create_dirs(disk, dir, &|_| {})
 }
 
@@ -212,7 +208,7 @@ pub(super) fn create_dirs(disk: &dyn Disk, dir: &Path, prepare: &dyn Fn(&Path)) 
 }
 
 /// Makes the name of a path durable, by syncing its parent directory.
-pub fn sync_parent(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+pub(crate) fn sync_parent(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => disk.sync_dir(Path::new(".")),
         Some(parent) => disk.sync_dir(parent),

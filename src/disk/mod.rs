@@ -19,7 +19,7 @@ pub(crate) mod sim;
 mod unnamed;
 mod unsynced;
 
-pub use self::{
+pub(crate) use self::{
     file_system::{
         Disk, File, OpenMode, ZEROS_BYTES_MAX, create_dir_durably, durable_rename, grow, is_full, sync_parent,
         with_needed_bytes, write_zeros,

@@ -19,7 +19,7 @@ use crate::sort;
 
 /// A [`Disk`] that passes every call to the operating system.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct RealDisk;
+pub(crate) struct RealDisk;
 
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Formats a duration for people, with about three digits.
-pub fn format_duration(duration: Duration) -> String {
+pub(crate) fn format_duration(duration: Duration) -> String {
     let secs = duration.as_secs_f64();
     match secs {
         _ if secs >= 100.0 => format!("{secs:.0} s"),
@@ -14,7 +14,7 @@ pub fn format_duration(duration: Duration) -> String {
 }
 
 /// Formats a size in bytes for people.
-pub fn format_bytes(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     match bytes {
         0..1_024 => format!("{bytes} B"),
         1_024..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1_024.0),

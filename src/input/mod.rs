@@ -11,7 +11,7 @@ pub(crate) mod text;
 mod time;
 mod units;
 
-pub use self::format::{format_bytes, format_duration};
+pub(crate) use self::format::{format_bytes, format_duration};
 pub(crate) use self::{
     boolean::parse_bool,
     format::format_age,

@@ -5,7 +5,6 @@ use serde_json::Value;
 use super::{DecodeOptions, Decoded, decode, last_manager, memory_bytes_max, to_yaml};
 
 /// Decodes a value. Panics unless its JSON is within the memory bound and can be parsed, and its YAML is printable.
-#[cfg_attr(not(fuzzing), expect(unreachable_pub))]
 pub fn kubernetes_object(value: &[u8]) {
     for show_secrets in [false, true] {
         let Ok(Decoded::Object(object)) = decode(value, DecodeOptions { mod_revision: 7, show_secrets }) else {

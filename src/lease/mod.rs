@@ -36,26 +36,23 @@ use crate::{
 /// Minimum TTL of a lease, in seconds.
 const TTL_MIN_SECS: i64 = 1;
 /// Maximum TTL of a lease, in seconds. This is etcd's limit.
-pub const TTL_MAX_SECS: i64 = 9_000_000_000;
+pub(crate) const TTL_MAX_SECS: i64 = 9_000_000_000;
 /// TTL of a lease of a followed etcd until its real TTL is known, in seconds. Few clients choose this value.
 pub(crate) const PLACEHOLDER_TTL_SECS: i64 = 59;
 /// Leases can only be granted while fewer than this number exist. A restore may load more leases.
-pub const LEASES_MAX: usize = if cfg!(test) { 10_000 } else { 1_000_000 };
-/// A name of an earlier release. The rate of expiries has no limit.
-#[doc(hidden)]
-pub const EXPIRIES_PER_SEC_MAX: usize = 1_000;
+pub(crate) const LEASES_MAX: usize = if cfg!(test) { 10_000 } else { 1_000_000 };
 
 /// All leases and their attached keys.
 ///
 /// The lessor is shared between threads: the apply loop grants, revokes and attaches, requests renew leases and read
 /// their remaining time.
-pub struct Lessor {
+pub(crate) struct Lessor {
     clock: Arc<dyn Clock>,
     pauses: Mutex<Pauses>,
     table: Mutex<LeaseTable>,
 }
 
-/// The decoded records of the bucket `lease`.
+/// The decoded records of the bucket `lease`. Each pair has an id (8 bytes, big endian) and a `leasepb.Lease`.
 pub(crate) struct StoredLeases(Vec<LeaseRecord>);
 
 impl StoredLeases {
@@ -89,27 +86,18 @@ impl Lessor {
     }
 
     /// Creates a lessor without leases that is not the primary.
-    pub fn new(clock: Arc<dyn Clock>) -> Lessor {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Lessor {
         Lessor { clock, pauses: Mutex::default(), table: Mutex::new(LeaseTable::default()) }
     }
 
-    /// Replaces all leases with those in `stored`, and attaches the keys in `attachments`. `stored` holds the pairs of
-    /// the bucket `lease`: an id (8 bytes, big endian) and a `leasepb.Lease`. The leases do not count down before
-    /// [`promote`](Self::promote).
+    /// Replaces all leases with those in `stored`, and attaches the keys in `attachments`. The leases do not count down
+    /// before [`promote`](Self::promote).
     ///
     /// Files written by etcd may contain keys whose lease does not exist. Such a key is kept without a lease, until it
     /// is deleted.
     ///
-    /// # Errors
-    /// Fails if a record cannot be read. The error names the record, and the leases are unchanged.
-    pub fn restore(&self, stored: &[(Bytes, Bytes)], attachments: Vec<(i64, Bytes)>) -> Result<(), String> {
-        let records = stored.iter().map(|(key, value)| decode(key, value)).collect::<Result<_, _>>()?;
-        self.replace(StoredLeases(records), || attachments);
-        Ok(())
-    }
-
-    /// Like [`restore`](Self::restore). Drops the old leases before it calls `attachments`, so that the memory never
-    /// holds both. Other calls wait meanwhile.
+    /// Drops the old leases before it calls `attachments`, so that the memory never holds both. Other calls wait
+    /// meanwhile.
     pub(crate) fn replace(&self, stored: StoredLeases, attachments: impl FnOnce() -> Vec<(i64, Bytes)>) {
         let mut table = self.table.lock();
         *table = LeaseTable::default();
@@ -133,7 +121,7 @@ impl Lessor {
 
     /// Adds a lease. Returns its TTL, which is raised to 1 s if necessary, and the write that stores the lease.
     /// The id 0 is refused with [`ApiError::LeaseNotFound`].
-    pub fn grant(&self, id: i64, ttl_secs: i64) -> Result<(i64, BucketWrite), ApiError> {
+    pub(crate) fn grant(&self, id: i64, ttl_secs: i64) -> Result<(i64, BucketWrite), ApiError> {
         if id == 0 {
             return Err(ApiError::LeaseNotFound);
         }
@@ -170,7 +158,7 @@ impl Lessor {
     }
 
     /// Returns true if the lease exists. An expired lease exists until it is revoked, so that all members agree.
-    pub fn contains(&self, id: i64) -> bool {
+    pub(crate) fn contains(&self, id: i64) -> bool {
         self.table.lock().get(id).is_some()
     }
 
@@ -188,7 +176,12 @@ impl Lessor {
 
     /// Returns the first keys of a lease in key order: at most `keys_max` keys with a total of `bytes_max` bytes, but
     /// at least one if there is any. The bool is true if these are all keys of the lease.
-    pub fn first_keys(&self, id: i64, keys_max: usize, bytes_max: usize) -> Result<(Vec<Bytes>, bool), ApiError> {
+    pub(crate) fn first_keys(
+        &self,
+        id: i64,
+        keys_max: usize,
+        bytes_max: usize,
+    ) -> Result<(Vec<Bytes>, bool), ApiError> {
         let table = self.table.lock();
         let lease = table.get(id).ok_or(ApiError::LeaseNotFound)?;
         let mut bytes = 0;
@@ -204,13 +197,13 @@ impl Lessor {
 
     /// Returns the first key of a lease that is equal to or greater than `from`. Returns `None` if there is no such key
     /// or no such lease.
-    pub fn first_key_from(&self, id: i64, from: &[u8]) -> Option<Bytes> {
+    pub(crate) fn first_key_from(&self, id: i64, from: &[u8]) -> Option<Bytes> {
         let table = self.table.lock();
         table.get(id)?.keys.iter_from(from).next().map(Bytes::copy_from_slice)
     }
 
     /// Expires a lease now, so that it is revoked soon. Does nothing if this member is not the primary.
-    pub fn expire(&self, id: i64) {
+    pub(crate) fn expire(&self, id: i64) {
         let mut table = self.table.lock();
         if table.primary {
             table.set_expiry(id, self.now());
@@ -218,18 +211,18 @@ impl Lessor {
     }
 
     /// Removes a lease and detaches its keys. Returns the write that deletes the stored lease.
-    pub fn revoke(&self, id: i64) -> Result<BucketWrite, ApiError> {
+    pub(crate) fn revoke(&self, id: i64) -> Result<BucketWrite, ApiError> {
         self.table.lock().remove(id)?;
         Ok(deletion(id))
     }
 
     /// Returns the id of the lease that a key is attached to, or 0 if there is none.
-    pub fn lease_of(&self, key: &[u8]) -> i64 {
+    pub(crate) fn lease_of(&self, key: &[u8]) -> i64 {
         self.table.lock().lease_of(key)
     }
 
     /// Attaches a key to a lease, and detaches it from its previous one. The id 0 only detaches it.
-    pub fn attach(&self, key: &Bytes, id: i64) -> Result<(), ApiError> {
+    pub(crate) fn attach(&self, key: &Bytes, id: i64) -> Result<(), ApiError> {
         let mut table = self.table.lock();
         if id == 0 {
             table.detach(key);
@@ -239,7 +232,7 @@ impl Lessor {
     }
 
     /// Detaches a deleted key from its lease.
-    pub fn detach(&self, key: &[u8]) {
+    pub(crate) fn detach(&self, key: &[u8]) {
         self.table.lock().detach(key);
     }
 
@@ -248,7 +241,7 @@ impl Lessor {
     /// # Errors
     /// Fails with [`ApiError::NotLeader`] if this member is not the primary, and with [`ApiError::LeaseNotFound`] if
     /// the lease does not exist or has expired.
-    pub fn renew(&self, id: i64) -> Result<i64, ApiError> {
+    pub(crate) fn renew(&self, id: i64) -> Result<i64, ApiError> {
         let mut table = self.table.lock();
         let now = self.now();
         let ttl_secs = table.live(id, now)?.ttl_secs();
@@ -262,7 +255,7 @@ impl Lessor {
     /// # Errors
     /// Fails with [`ApiError::NotLeader`] if this member is not the primary, and with [`ApiError::LeaseNotFound`] if
     /// the lease does not exist or has expired.
-    pub fn time_to_live(&self, id: i64, with_keys: bool) -> Result<LeaseTimeToLiveResponse, ApiError> {
+    pub(crate) fn time_to_live(&self, id: i64, with_keys: bool) -> Result<LeaseTimeToLiveResponse, ApiError> {
         let table = self.table.lock();
         let now = self.now();
         let lease = table.live(id, now)?;
@@ -277,28 +270,24 @@ impl Lessor {
 
     /// Returns the ids of all leases, sorted by expiry and then by id. On a member that is not the primary, they are
     /// sorted by id only.
-    pub fn ids(&self) -> Vec<i64> {
+    pub(crate) fn ids(&self) -> Vec<i64> {
         // Every put needs the lock, so it must not be held while many leases are sorted.
         let mut expiries = self.table.lock().expiries();
         expiries.sort_unstable();
         expiries.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Returns up to `max` expired leases that should be revoked. Leases that still exist after `retry_after` are
+    /// Returns up to `leases_max` expired leases that should be revoked. Leases that still exist after `retry_after` are
     /// returned again. The result is empty if this member is not the primary. The call reads only the leases that it
     /// returns.
-    pub fn expired(&self, max: usize, retry_after: Duration) -> Vec<i64> {
-        self.expired_batch(max, usize::MAX, retry_after).into_iter().map(|lease| lease.id).collect()
-    }
-
-    /// Like [`expired`](Self::expired), with the owners. Stops after the lease with which they have `keys_max` keys.
-    pub(crate) fn expired_batch(&self, leases_max: usize, keys_max: usize, retry_after: Duration) -> Vec<OwnedLease> {
+    /// Stops after the lease with which they have `keys_max` keys.
+    pub(crate) fn expired(&self, leases_max: usize, keys_max: usize, retry_after: Duration) -> Vec<OwnedLease> {
         let now = self.now();
         self.table.lock().take_due(leases_max, keys_max, now, now + retry_after)
     }
 
     /// Makes this member the primary and restarts all countdowns. Every lease gets its full TTL plus `extend`.
-    pub fn promote(&self, extend: Duration) {
+    pub(crate) fn promote(&self, extend: Duration) {
         let mut table = self.table.lock();
         // The time is read under the lock. Otherwise a lease granted in between could expire before an older one.
         let now = self.now();
@@ -307,7 +296,7 @@ impl Lessor {
     }
 
     /// Stops or continues all countdowns. Expired leases stay expired.
-    pub fn set_paused(&self, is_paused: bool) {
+    pub(crate) fn set_paused(&self, is_paused: bool) {
         let mut pauses = self.pauses.lock();
         let now = self.clock.monotonic();
         if is_paused {
@@ -324,14 +313,14 @@ impl Lessor {
     }
 
     /// Ends the role of this member as the primary. No lease expires here any more.
-    pub fn demote(&self) {
+    pub(crate) fn demote(&self) {
         let mut table = self.table.lock();
         table.primary = false;
         table.stop_all();
     }
 
     /// Returns true if this member is the primary.
-    pub fn is_primary(&self) -> bool {
+    pub(crate) fn is_primary(&self) -> bool {
         self.table.lock().primary
     }
 }
@@ -380,7 +369,7 @@ fn bucket_key(id: i64) -> Bytes {
 ///
 /// # Errors
 /// Returns a description of the problem.
-pub fn check_record(key: &[u8], value: &[u8]) -> Result<(), String> {
+pub(crate) fn check_record(key: &[u8], value: &[u8]) -> Result<(), String> {
     decode(key, value).map(drop)
 }
 

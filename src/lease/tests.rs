@@ -21,6 +21,19 @@ fn primary() -> (Arc<ManualClock>, Lessor) {
     (clock, lessor)
 }
 
+fn expired(lessor: &Lessor, leases_max: usize, retry_after: Duration) -> Vec<i64> {
+    lessor.expired(leases_max, usize::MAX, retry_after).into_iter().map(|lease| lease.id).collect()
+}
+
+fn restore(lessor: &Lessor, pairs: &[(Bytes, Bytes)], attachments: Vec<(i64, Bytes)>) -> Result<(), String> {
+    let stored = StoredLeases::read(|visit| {
+        pairs.iter().for_each(|(key, value)| visit(key, value));
+        Ok(())
+    });
+    lessor.replace(stored.unwrap()?, || attachments);
+    Ok(())
+}
+
 fn key(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
@@ -55,13 +68,13 @@ fn a_lease_can_be_renewed_until_it_expires() {
     assert_eq!((left.granted_ttl, left.ttl), (10, 7));
     assert_eq!(lessor.renew(7), Ok(10));
     clock.advance(10 * SEC - Duration::from_nanos(1));
-    assert!(lessor.expired(10, SEC).is_empty());
+    assert!(expired(&lessor, 10, SEC).is_empty());
     assert_eq!(lessor.time_to_live(7, false).unwrap().ttl, 0);
     clock.advance(Duration::from_nanos(1));
     assert_eq!(lessor.renew(7), Err(ApiError::LeaseNotFound));
     assert_eq!(lessor.time_to_live(7, false), Err(ApiError::LeaseNotFound));
     assert!(lessor.contains(7), "it exists until the log has revoked it");
-    assert_eq!(lessor.expired(10, SEC), [7]);
+    assert_eq!(expired(&lessor, 10, SEC), [7]);
 }
 
 #[test]
@@ -71,12 +84,12 @@ fn returns_an_expired_lease_again_after_the_retry_time() {
         lessor.grant(id, 1 + id).unwrap();
     }
     clock.advance(10 * SEC);
-    assert_eq!(lessor.expired(2, 3 * SEC), [1, 2]);
-    assert_eq!(lessor.expired(2, 3 * SEC), [3]);
-    assert!(lessor.expired(2, 3 * SEC).is_empty());
+    assert_eq!(expired(&lessor, 2, 3 * SEC), [1, 2]);
+    assert_eq!(expired(&lessor, 2, 3 * SEC), [3]);
+    assert!(expired(&lessor, 2, 3 * SEC).is_empty());
     lessor.revoke(1).unwrap();
     clock.advance(3 * SEC);
-    assert_eq!(lessor.expired(10, 3 * SEC), [2, 3]);
+    assert_eq!(expired(&lessor, 10, 3 * SEC), [2, 3]);
     assert_eq!(lessor.ids(), [2, 3]);
 }
 
@@ -112,7 +125,7 @@ fn leases_expire_only_on_the_primary() {
     lessor.grant(2, 5).unwrap();
     assert!(!lessor.is_primary());
     clock.advance(100 * SEC);
-    assert!(lessor.expired(10, SEC).is_empty());
+    assert!(expired(&lessor, 10, SEC).is_empty());
     assert_eq!(lessor.renew(1), Err(ApiError::NotLeader));
     assert_eq!(lessor.time_to_live(1, false), Err(ApiError::NotLeader));
     lessor.promote(3 * SEC);
@@ -120,7 +133,7 @@ fn leases_expire_only_on_the_primary() {
     assert_eq!(lessor.time_to_live(1, false).unwrap().ttl, 8);
     assert_eq!(lessor.time_to_live(2, false).unwrap().ttl, 8);
     clock.advance(8 * SEC);
-    assert_eq!(lessor.expired(10, SEC), [1, 2]);
+    assert_eq!(expired(&lessor, 10, SEC), [1, 2]);
 }
 
 #[test]
@@ -131,9 +144,9 @@ fn no_lease_expires_late_after_a_promotion() {
     }
     lessor.promote(SEC);
     clock.advance(11 * SEC - Duration::from_nanos(1));
-    assert_eq!(lessor.expired(5000, 100 * SEC).len(), 0);
+    assert_eq!(expired(&lessor, 5000, 100 * SEC).len(), 0);
     clock.advance(Duration::from_nanos(1));
-    assert_eq!(lessor.expired(5000, 100 * SEC).len(), 2500);
+    assert_eq!(expired(&lessor, 5000, 100 * SEC).len(), 2500);
 }
 
 #[test]
@@ -144,7 +157,7 @@ fn a_batch_of_expired_leases_has_a_limited_number_of_keys() {
         (0..3).for_each(|n| lessor.attach(&Bytes::from(format!("{id}/{n}")), id).unwrap());
     }
     clock.advance(SEC);
-    let batch = |keys_max| lessor.expired_batch(100, keys_max, SEC).len();
+    let batch = |keys_max| lessor.expired(100, keys_max, SEC).len();
     assert_eq!([batch(1), batch(4), batch(100), batch(100)], [1, 2, 2, 0]);
 }
 
@@ -157,7 +170,7 @@ fn restores_granted_leases() {
         .map(|write| (write.key, write.value.unwrap()))
         .collect();
     let other = Lessor::new(Arc::new(ManualClock::default()));
-    other.restore(&stored, vec![(5, key("k")), (77, key("orphan")), (0, key("free"))]).unwrap();
+    restore(&other, &stored, vec![(5, key("k")), (77, key("orphan")), (0, key("free"))]).unwrap();
     assert_eq!(other.first_keys(5, 9, 9).unwrap(), (vec![key("k")], true));
     assert_eq!((other.lease_of(b"orphan"), other.lease_of(b"free")), (0, 0));
     assert_eq!(other.ids(), [-4, 5]);
@@ -170,7 +183,7 @@ fn restore_names_the_damaged_record() {
     let lessor = Lessor::new(Arc::new(ManualClock::default()));
     let encode = |id, ttl_secs| stored(id, ttl_secs).value.unwrap();
     let good = encode(1, 5);
-    let error = |key: &'static [u8], value: Bytes| lessor.restore(&[(key.into(), value)], Vec::new()).unwrap_err();
+    let error = |key: &'static [u8], value: Bytes| restore(&lessor, &[(key.into(), value)], Vec::new()).unwrap_err();
     assert_eq!(error(b"ab\xff", good.clone()), r#"lease bucket: key "ab\\xff" is not 8 bytes long"#);
     let two = b"\0\0\0\0\0\0\0\x02";
     assert_eq!(error(two, good), "lease bucket: record of lease 0000000000000002 is about lease 0000000000000001");
@@ -249,7 +262,7 @@ proptest! {
                     due.truncate(max);
                     let due: Vec<i64> = due.into_iter().map(|(_, id)| id).collect();
                     for id in &due { leases.get_mut(id).unwrap().2 = now + 3; }
-                    prop_assert_eq!(lessor.expired(max, Duration::from_secs(3)), due);
+                    prop_assert_eq!(expired(&lessor, max, Duration::from_secs(3)), due);
                 }
             }
             for (id, lease) in &leases {

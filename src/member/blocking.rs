@@ -32,7 +32,7 @@ static POOL: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
 ///
 /// # Errors
 /// Fails if the system refuses to start a thread.
-pub fn start_blocking_threads() -> io::Result<()> {
+pub(crate) fn start_blocking_threads() -> io::Result<()> {
     POOL.as_ref().map(drop).map_err(|error| io::Error::new(error.kind(), error.to_string()))
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 }
 
 /// Runs work on the pool. Dropping the handle does not cancel the work.
-pub fn spawn_on_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub(crate) fn spawn_on_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     #[cfg(test)]
     if crate::consensus::sim::IS_SIMULATED.get() {
         return tokio::spawn(async { work() });
@@ -56,7 +56,7 @@ pub fn spawn_on_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
 
 /// Runs work on the pool and waits for its result. Dropping the future does not cancel the work. `permit` is released
 /// when the work is done, even if the client has disconnected.
-pub async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     permit: impl Send + 'static,
     work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
@@ -71,7 +71,7 @@ pub async fn run_blocking<T: Send + 'static>(
 ///
 /// # Errors
 /// Fails if the system refuses to start a thread.
-pub fn check_thread() -> io::Result<()> {
+pub(crate) fn check_thread() -> io::Result<()> {
     // The thread has no work that could panic.
     thread::Builder::new().name("revgate-check".into()).spawn(|| ()).map(|thread| drop(thread.join()))
 }

@@ -4,16 +4,16 @@ use super::ClientKey;
 
 /// Credentials of the client that sent a request.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Caller {
+pub(crate) struct Caller {
     /// Token from the request, without the authentication scheme.
-    pub token: Option<String>,
+    pub(crate) token: Option<String>,
     /// Common name in the client's certificate; `None` without a verified certificate.
-    pub certificate_name: Option<String>,
+    pub(crate) certificate_name: Option<String>,
     /// True if the request came through an address that only operators can reach. Operators may read reports on the
     /// member without a login.
-    pub is_operator: bool,
+    pub(crate) is_operator: bool,
     /// Identity of the client in the fair queues for heavy work.
-    pub client_key: ClientKey,
+    pub(crate) client_key: ClientKey,
 }
 
 impl Caller {
@@ -23,12 +23,12 @@ impl Caller {
     }
 
     /// Returns the credentials of an operator who is not logged in.
-    pub fn operator() -> Caller {
+    pub(crate) fn operator() -> Caller {
         Caller { is_operator: true, ..Caller::default() }
     }
 
     /// Returns the credentials of a client with a token and a certificate.
-    pub fn new(token: Option<String>, certificate_name: Option<String>) -> Caller {
+    pub(crate) fn new(token: Option<String>, certificate_name: Option<String>) -> Caller {
         Caller { token, certificate_name, ..Caller::default() }
     }
 }

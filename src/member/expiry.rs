@@ -63,7 +63,7 @@ pub(crate) async fn revoke_expired(core: Core) {
 async fn revoke_batch(core: &Core) -> bool {
     let Some(term) = core.primary.borrow().filter(|_| core.admit(WorkKind::Expire).is_ok()) else { return false };
     let retry_after = Duration::from_secs(REVOKE_RETRY_SECS);
-    let expired = core.state.lessor.expired_batch(BATCH_LEASES_MAX, BATCH_KEYS_MAX, retry_after);
+    let expired = core.state.lessor.expired(BATCH_LEASES_MAX, BATCH_KEYS_MAX, retry_after);
     let revocations: FuturesUnordered<_> = expired.iter().map(|lease| revoke(core, *lease, term)).collect();
     let failures: Vec<(i64, ApiError)> = revocations.filter_map(future::ready).collect().await;
     // Log one line per batch, not one per lease.

@@ -15,16 +15,16 @@ const PERMITS_PER_HALVING: usize = 1024;
 
 /// A semaphore that is fair between clients. Clones share its permits.
 #[derive(Clone, Debug)]
-pub struct FairSemaphore(Arc<Mutex<Queue>>);
+pub(crate) struct FairSemaphore(Arc<Mutex<Queue>>);
 
 /// Identity of a client for a [`FairSemaphore`]. Permits are shared between groups first, then between the members of a
 /// group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct ClientKey {
+pub(crate) struct ClientKey {
     /// Group of the client, such as its address or its user.
-    pub group: u64,
+    pub(crate) group: u64,
     /// Member of the group, such as one connection from that address.
-    pub member: u64,
+    pub(crate) member: u64,
 }
 
 #[derive(Debug)]
@@ -44,11 +44,11 @@ struct Waiter {
 
 /// A permit for heavy work. Dropping it passes the permit on to the next client.
 #[derive(Debug)]
-pub struct FairPermit(Option<FairSemaphore>);
+pub(crate) struct FairPermit(Option<FairSemaphore>);
 
 impl FairSemaphore {
     /// Creates a semaphore.
-    pub fn new(permits: usize) -> FairSemaphore {
+    pub(crate) fn new(permits: usize) -> FairSemaphore {
         FairSemaphore(Arc::new(Mutex::new(Queue {
             free_permits: permits,
             waiting: Vec::new(),
@@ -59,13 +59,13 @@ impl FairSemaphore {
     }
 
     /// Returns a permit if one is free.
-    pub fn try_acquire(&self, client: ClientKey) -> Option<FairPermit> {
+    pub(crate) fn try_acquire(&self, client: ClientKey) -> Option<FairPermit> {
         let mut queue = self.0.lock();
         (queue.free_permits > 0).then(|| self.grant(&mut queue, client))
     }
 
     /// Waits for a permit.
-    pub async fn acquire(&self, client: ClientKey) -> FairPermit {
+    pub(crate) async fn acquire(&self, client: ClientKey) -> FairPermit {
         let receiver = {
             let mut queue = self.0.lock();
             if queue.free_permits > 0 {

@@ -41,8 +41,8 @@ pub(crate) use self::{
     mode::Mode,
     writes::{command, wrong_outcome},
 };
-pub use self::{
-    blocking::{check_thread, run_blocking, spawn_on_pool, start_blocking_threads},
+pub(crate) use self::{
+    blocking::{check_thread, run_blocking, start_blocking_threads},
     caller::Caller,
     fair_semaphore::{ClientKey, FairPermit, FairSemaphore},
     response::{ResponseStream, UnaryResponse, read_error},

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::{
     apply::{Reservation, ReservedBytes},
-    config::{Config, QUOTA_DEFAULT_BYTES},
+    config::{QUOTA_DEFAULT_BYTES, Settings},
     memory::{KEY_MEMORY_PERCENT, MemoryAccount, Share, Shares, system},
     metrics::Metrics,
     sync::Mutex,
@@ -52,7 +52,7 @@ pub(crate) enum AlarmChange {
 }
 
 impl Quota {
-    pub(crate) fn new(config: &Config, memory: &Arc<MemoryAccount>, metrics: &Metrics) -> Quota {
+    pub(crate) fn new(config: &Settings, memory: &Arc<MemoryAccount>, metrics: &Metrics) -> Quota {
         let configured = if config.quota_backend_bytes == 0 { QUOTA_DEFAULT_BYTES } else { config.quota_backend_bytes };
         metrics.quota_backend_bytes.set(configured.max(0));
         let bytes_max = u64::try_from(configured).ok();
@@ -152,7 +152,7 @@ mod tests {
 
     fn quota(bytes_max: i64, low_water_percent: Option<u8>) -> Quota {
         let config =
-            Config { nospace_low_water_percent: low_water_percent, ..crate::apply::fixture::config(bytes_max) };
+            Settings { nospace_low_water_percent: low_water_percent, ..crate::apply::fixture::config(bytes_max) };
         Quota::new(&config, &MemoryAccount::new(u64::MAX), &Metrics::new())
     }
 

@@ -5,22 +5,22 @@ use futures_util::stream::BoxStream;
 use crate::{apply::Reservation, error::ApiError, metrics::StageTimes, mvcc::MvccError};
 
 /// Responses of a streaming RPC. The stream ends after the first error.
-pub type ResponseStream<T> = BoxStream<'static, Result<T, ApiError>>;
+pub(crate) type ResponseStream<T> = BoxStream<'static, Result<T, ApiError>>;
 
 /// The response to a unary RPC. Responses to reads convert into it.
 #[derive(Debug)]
-pub struct UnaryResponse<T> {
+pub(crate) struct UnaryResponse<T> {
     /// The message.
-    pub response: T,
+    pub(crate) response: T,
     /// Time that the write spent in each stage; `None` for a read.
-    pub stages: Option<Box<StageTimes>>,
+    pub(crate) stages: Option<Box<StageTimes>>,
     /// Memory reserved for a large response. Keep it until the response is sent.
-    pub memory: Option<Reservation>,
+    pub(crate) memory: Option<Reservation>,
 }
 
 impl<T> UnaryResponse<T> {
     /// Replaces the message.
-    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> UnaryResponse<U> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> UnaryResponse<U> {
         UnaryResponse { response: convert(self.response), stages: self.stages, memory: self.memory }
     }
 }
@@ -32,7 +32,7 @@ impl<T> From<T> for UnaryResponse<T> {
 }
 
 /// Returns the client's error for a failed read. The read may fail before the response starts or in the middle of it.
-pub fn read_error(error: MvccError) -> ApiError {
+pub(crate) fn read_error(error: MvccError) -> ApiError {
     match error {
         MvccError::Compacted { .. } => ApiError::Compacted,
         MvccError::Future { .. } => ApiError::FutureRevision,

@@ -16,17 +16,17 @@ const REMOVED_MEMBER: &[u8] = b"removed";
 
 /// Settings with which a member was added. They are part of the Raft membership, and empty for an initial member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewMember {
+pub(crate) struct NewMember {
     /// Initial URLs for peers.
-    pub peer_urls: Vec<String>,
+    pub(crate) peer_urls: Vec<String>,
     /// True if the leader promotes the learner when it has caught up.
-    pub is_auto_promoted: bool,
+    pub(crate) is_auto_promoted: bool,
 }
 
 impl Members {
     /// Adds, promotes and removes members so that the list equals a Raft membership. Cannot fail, because the
     /// membership is already in effect.
-    pub fn set_membership(&self, all: &BTreeMap<u64, NewMember>, voters: &BTreeSet<u64>) -> Vec<BucketWrite> {
+    pub(crate) fn set_membership(&self, all: &BTreeMap<u64, NewMember>, voters: &BTreeSet<u64>) -> Vec<BucketWrite> {
         let removed = Vec::from_iter(self.list().into_iter().filter(|member| !all.contains_key(&member.id)));
         let mut writes: Vec<_> = removed.iter().flat_map(|member| self.remove(member.id)).collect();
         for (&id, added) in all {
@@ -39,7 +39,7 @@ impl Members {
     }
 
     /// Adds a learner outside the Raft membership. Only logs of feature level 1 contain this change.
-    pub fn add_legacy_learner(&self, member: Member) -> Result<BucketWrite, ApiError> {
+    pub(crate) fn add_legacy_learner(&self, member: Member) -> Result<BucketWrite, ApiError> {
         checked_peer_urls(&member.peer_urls)?;
         if !member.is_learner {
             return Err(ApiError::MemberNotLearner);
@@ -58,7 +58,7 @@ impl Members {
     }
 
     /// Replaces the peer URLs of a member.
-    pub fn update(&self, id: u64, peer_urls: Vec<String>) -> Result<BucketWrite, ApiError> {
+    pub(crate) fn update(&self, id: u64, peer_urls: Vec<String>) -> Result<BucketWrite, ApiError> {
         checked_peer_urls(&peer_urls)?;
         let member = self.get(id).ok_or(ApiError::MemberNotFound)?;
         self.check_urls_free(id, &peer_urls)?;
@@ -66,13 +66,18 @@ impl Members {
     }
 
     /// Replaces the name and the client URLs of a member.
-    pub fn set_attributes(&self, id: u64, name: String, client_urls: Vec<String>) -> Result<BucketWrite, ApiError> {
+    pub(crate) fn set_attributes(
+        &self,
+        id: u64,
+        name: String,
+        client_urls: Vec<String>,
+    ) -> Result<BucketWrite, ApiError> {
         let member = self.get(id).ok_or(ApiError::MemberNotFound)?;
         Ok(self.set(Member { name, client_urls, ..member }))
     }
 
     /// Removes a learner that is not in the Raft membership. Only logs of feature level 1 contain this change.
-    pub fn remove_legacy_learner(&self, id: u64) -> Result<Vec<BucketWrite>, ApiError> {
+    pub(crate) fn remove_legacy_learner(&self, id: u64) -> Result<Vec<BucketWrite>, ApiError> {
         let member = self.get(id).ok_or(ApiError::MemberNotFound)?;
         if member.is_learner { Ok(self.remove(id).into()) } else { Err(ApiError::MemberNotLearner) }
     }
@@ -91,7 +96,7 @@ impl Members {
     }
 
     /// Checks that no member except `id` has one of these URLs.
-    pub fn check_urls_free(&self, id: u64, peer_urls: &[String]) -> Result<(), ApiError> {
+    pub(crate) fn check_urls_free(&self, id: u64, peer_urls: &[String]) -> Result<(), ApiError> {
         let members = self.by_id.read();
         let mut others = members.values().filter(|member| member.id != id);
         if others.any(|member| member.peer_urls.iter().any(|url| peer_urls.contains(url))) {

@@ -10,7 +10,7 @@ use super::{Members, lineage::LINEAGE};
 use crate::mvcc::{BucketWrite, buckets};
 
 /// Length of the secret key for page tokens, in bytes.
-pub const PAGE_KEY_BYTES: usize = 32;
+pub(crate) const PAGE_KEY_BYTES: usize = 32;
 
 const DOWNGRADE: &[u8] = b"downgrade";
 const PAGE_KEY: &[u8] = b"revgatePageKey";
@@ -18,23 +18,23 @@ const COMPACTS_BY_DEFAULT: &[u8] = b"revgateCompactsBeforeFull";
 
 /// State of a downgrade, stored as JSON with etcd's field names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Downgrade {
+pub(crate) struct Downgrade {
     /// Target version of three numbers; empty if there is no downgrade.
     #[serde(rename = "target-version", default)]
-    pub target_version: String,
+    pub(crate) target_version: String,
     /// True if a downgrade is in progress.
     #[serde(default)]
-    pub enabled: bool,
+    pub(crate) enabled: bool,
 }
 
 impl Members {
     /// Returns the state of the downgrade.
-    pub fn downgrade(&self) -> Downgrade {
+    pub(crate) fn downgrade(&self) -> Downgrade {
         self.downgrade.read().clone()
     }
 
     /// Begins or cancels a downgrade. Returns the write that stores it.
-    pub fn set_downgrade(&self, downgrade: Downgrade) -> BucketWrite {
+    pub(crate) fn set_downgrade(&self, downgrade: Downgrade) -> BucketWrite {
         let json = serde_json::to_vec(&downgrade).expect("a text and a bool always have a JSON form");
         *self.downgrade.write() = downgrade;
         write(DOWNGRADE, json.into())
@@ -42,12 +42,12 @@ impl Members {
 
     /// Returns the secret key that authenticates page tokens, or `None` if the cluster does not have one yet. All
     /// members share it, so each member accepts the tokens of the others.
-    pub fn page_key(&self) -> Option<[u8; PAGE_KEY_BYTES]> {
+    pub(crate) fn page_key(&self) -> Option<[u8; PAGE_KEY_BYTES]> {
         *self.page_key.read()
     }
 
     /// Sets the secret key, unless there is one already. Returns the write that stores it.
-    pub fn set_page_key(&self, secret: [u8; PAGE_KEY_BYTES]) -> Option<BucketWrite> {
+    pub(crate) fn set_page_key(&self, secret: [u8; PAGE_KEY_BYTES]) -> Option<BucketWrite> {
         let mut page_key = self.page_key.write();
         let is_new = page_key.is_none();
         page_key.get_or_insert(secret);
@@ -67,7 +67,7 @@ impl Members {
     }
 
     /// Loads the pairs of the bucket `cluster`. Fails if a record cannot be decoded.
-    pub fn restore_cluster(&self, stored: &[(Bytes, Bytes)]) -> Result<(), String> {
+    pub(crate) fn restore_cluster(&self, stored: &[(Bytes, Bytes)]) -> Result<(), String> {
         self.follow.restore(stored)?;
         self.quotas.restore(stored)?;
         // A concurrent call must find the default and the lineage as soon as it finds the feature level.

@@ -6,7 +6,7 @@ use super::Members;
 use crate::mvcc::{BucketWrite, LogPosition, buckets};
 
 /// Highest feature level of this version. A cluster uses a level only after all members support it.
-pub const FEATURE_LEVEL: u64 = 11;
+pub(crate) const FEATURE_LEVEL: u64 = 11;
 
 /// A log entry, stored record or peer message that an older release would misinterpret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,12 +52,12 @@ impl Feature {
 
 impl Members {
     /// Returns the feature level of the cluster.
-    pub fn feature_level(&self) -> u64 {
+    pub(crate) fn feature_level(&self) -> u64 {
         self.feature_level.load(Ordering::Acquire)
     }
 
     /// Raises the feature level, unless it is already higher. Returns the write that stores it.
-    pub fn raise_feature_level(&self, level: u64) -> BucketWrite {
+    pub(crate) fn raise_feature_level(&self, level: u64) -> BucketWrite {
         let level = level.max(self.feature_level.fetch_max(level, Ordering::AcqRel));
         BucketWrite {
             bucket: buckets::CLUSTER,

@@ -29,7 +29,7 @@ use crate::{
     usage::Quotas,
 };
 
-pub use self::{
+pub(crate) use self::{
     change::NewMember,
     cluster::{Downgrade, PAGE_KEY_BYTES},
     levels::FEATURE_LEVEL,
@@ -44,18 +44,18 @@ pub(crate) use self::{
 /// A member as the `members` bucket stores it (JSON with etcd's field names: id, peerURLs, isLearner, name,
 /// clientURLs).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub(crate) struct Member {
     /// Id of the member; see [`member_id`].
-    pub id: u64,
+    pub(crate) id: u64,
     /// URLs for peers.
     #[serde(rename = "peerURLs", default, deserialize_with = "null_as_default")]
-    pub peer_urls: Vec<String>,
+    pub(crate) peer_urls: Vec<String>,
     /// True if the member is a learner: it replicates the log but does not vote.
     #[serde(rename = "isLearner", default, deserialize_with = "null_as_default", skip_serializing_if = "is_false")]
-    pub is_learner: bool,
+    pub(crate) is_learner: bool,
     /// Configured name. Empty until the member has started once.
     #[serde(default, deserialize_with = "null_as_default", skip_serializing_if = "String::is_empty")]
-    pub name: String,
+    pub(crate) name: String,
     /// URLs for clients.
     #[serde(
         rename = "clientURLs",
@@ -63,7 +63,7 @@ pub struct Member {
         deserialize_with = "null_as_default",
         skip_serializing_if = "Vec::is_empty"
     )]
-    pub client_urls: Vec<String>,
+    pub(crate) client_urls: Vec<String>,
 }
 
 /// A record of the bucket `members`. etcd and older releases ignore the further field.
@@ -77,7 +77,7 @@ struct StoredMember {
 
 /// Returns the id of an initial member: the first 8 bytes, big-endian, of SHA-1(concatenated sorted peer URLs + cluster
 /// token). Members that are added later get random ids.
-pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
+pub(crate) fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
     let mut sorted = peer_urls.to_vec();
     sort::ascending(&mut sorted);
     hashed_id((sorted.concat() + cluster_token).as_bytes())
@@ -85,7 +85,7 @@ pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
 
 /// Returns the id of a cluster: the first 8 bytes, big-endian, of SHA-1(sorted ids of the initial members, 8 bytes
 /// big-endian each).
-pub fn cluster_id(member_ids: &[u64]) -> u64 {
+pub(crate) fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut sorted = member_ids.to_vec();
     sort::ascending(&mut sorted);
     hashed_id(&sorted.into_iter().flat_map(u64::to_be_bytes).collect::<Vec<u8>>())
@@ -98,7 +98,7 @@ fn hashed_id(data: &[u8]) -> u64 {
 
 /// The members of this cluster. Thread-safe.
 #[derive(Debug)]
-pub struct Members {
+pub(crate) struct Members {
     cluster_id: u64,
     local_id: u64,
     by_id: RwLock<BTreeMap<u64, Member>>,
@@ -122,7 +122,7 @@ pub struct Members {
 
 impl Members {
     /// Creates the list of members from the configuration.
-    pub fn new(cluster_id: u64, local_id: u64, initial: Vec<Member>) -> Members {
+    pub(crate) fn new(cluster_id: u64, local_id: u64, initial: Vec<Member>) -> Members {
         let by_id = RwLock::new(initial.into_iter().map(|m| (m.id, m)).collect());
         let members = Members {
             cluster_id,
@@ -159,50 +159,50 @@ impl Members {
     }
 
     /// Returns true if the cluster has had another member at any time since this member started.
-    pub fn has_peers(&self) -> bool {
+    pub(crate) fn has_peers(&self) -> bool {
         self.has_peers.initialized()
     }
 
     /// Returns a signal that is set when [`has_peers`](Self::has_peers) becomes true.
-    pub fn first_peer(&self) -> &SetOnce<()> {
+    pub(crate) fn first_peer(&self) -> &SetOnce<()> {
         &self.has_peers
     }
 
     /// Returns true if this member is the only one, both in the list and in the log.
-    pub fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         let is_only = self.by_id.read().keys().eq([&self.local_id]);
         is_only && !self.voters().is_empty() && self.appended_urls.read().is_empty()
     }
 
     /// Returns true if any member was ever removed.
-    pub fn has_removed(&self) -> bool {
+    pub(crate) fn has_removed(&self) -> bool {
         !self.removed.read().is_empty()
     }
 
     /// Returns true if the member with this id was removed.
-    pub fn is_removed(&self, id: u64) -> bool {
+    pub(crate) fn is_removed(&self, id: u64) -> bool {
         self.removed.read().contains(&id)
     }
 
     /// Records that this member was removed. Usually a peer reports the removal, because a removed member gets no more
     /// log entries.
-    pub fn set_local_removed(&self) {
+    pub(crate) fn set_local_removed(&self) {
         let _ = self.is_local_removed.set(());
     }
 
     /// Returns a signal that is set when the removal of this member is detected.
-    pub fn local_removal(&self) -> &SetOnce<()> {
+    pub(crate) fn local_removal(&self) -> &SetOnce<()> {
         &self.is_local_removed
     }
 
     /// Records the peer URLs that a log entry contains for a member.
-    pub fn set_appended_urls(&self, id: u64, peer_urls: &[String]) {
+    pub(crate) fn set_appended_urls(&self, id: u64, peer_urls: &[String]) {
         self.appended_urls.write().insert(id, peer_urls.to_vec());
         self.notify();
     }
 
     /// Returns the peer URLs of a member, even if the entry that adds it is not applied yet.
-    pub fn peer_urls(&self, id: u64) -> Vec<String> {
+    pub(crate) fn peer_urls(&self, id: u64) -> Vec<String> {
         let applied = self.get(id).map(|member| member.peer_urls);
         applied.or_else(|| self.appended_urls.read().get(&id).cloned()).unwrap_or_default()
     }
@@ -211,7 +211,7 @@ impl Members {
     ///
     /// # Errors
     /// A record cannot be decoded. The error names it, and the members stay unchanged.
-    pub fn restore(&self, stored: &[(Bytes, Bytes)]) -> Result<(), String> {
+    pub(crate) fn restore(&self, stored: &[(Bytes, Bytes)]) -> Result<(), String> {
         let members = stored.iter().map(|(key, value)| decode(key, value)).collect::<Result<Vec<_>, _>>()?;
         if !members.is_empty() {
             *self.former_names.write() =
@@ -223,7 +223,7 @@ impl Members {
     }
 
     /// Loads the ids of removed members from the bucket `members_removed`.
-    pub fn restore_removed(&self, stored: &[(Bytes, Bytes)]) -> Result<(), String> {
+    pub(crate) fn restore_removed(&self, stored: &[(Bytes, Bytes)]) -> Result<(), String> {
         let id = |key: &Bytes| std::str::from_utf8(key).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
         let ids = stored.iter().map(|(key, _)| {
             id(key).ok_or_else(|| format!("members_removed bucket: {} is not an id", key.escape_ascii()))
@@ -234,27 +234,27 @@ impl Members {
     }
 
     /// Returns the id of the cluster.
-    pub fn cluster_id(&self) -> u64 {
+    pub(crate) fn cluster_id(&self) -> u64 {
         self.cluster_id
     }
 
     /// Returns the id of this member.
-    pub fn local_id(&self) -> u64 {
+    pub(crate) fn local_id(&self) -> u64 {
         self.local_id
     }
 
     /// Returns all members, sorted by id.
-    pub fn list(&self) -> Vec<Member> {
+    pub(crate) fn list(&self) -> Vec<Member> {
         self.by_id.read().values().cloned().collect()
     }
 
     /// Returns the ids of all members that are not learners.
-    pub fn voters(&self) -> BTreeSet<u64> {
+    pub(crate) fn voters(&self) -> BTreeSet<u64> {
         self.by_id.read().values().filter(|member| !member.is_learner).map(|member| member.id).collect()
     }
 
     /// Returns the member with this id.
-    pub fn get(&self, id: u64) -> Option<Member> {
+    pub(crate) fn get(&self, id: u64) -> Option<Member> {
         self.by_id.read().get(&id).cloned()
     }
 
@@ -285,7 +285,7 @@ impl Members {
     }
 
     /// Adds or replaces a member. Returns the change to store.
-    pub fn set(&self, member: Member) -> BucketWrite {
+    pub(crate) fn set(&self, member: Member) -> BucketWrite {
         let former_name = self.former_names.read().get(&member.id).filter(|_| member.name.is_empty()).cloned();
         let json = serde_json::to_vec(&StoredMember { member: member.clone(), former_name })
             .expect("numbers, strings and lists of them always have a JSON form");
@@ -297,7 +297,7 @@ impl Members {
 }
 
 /// Checks a stored pair of the buckets `members` and `members_removed`. Pairs of other buckets are always valid.
-pub fn check_record(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), String> {
+pub(crate) fn check_record(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), String> {
     match bucket {
         buckets::MEMBERS => decode(key, value).map(drop),
         buckets::MEMBERS_REMOVED => {

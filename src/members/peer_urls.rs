@@ -9,7 +9,7 @@ const PEER_URL_BYTES_MAX: usize = 1024;
 ///
 /// # Errors
 /// There is no URL, one is invalid, or a limit is exceeded.
-pub fn checked_peer_urls(urls: &[String]) -> Result<Vec<String>, ApiError> {
+pub(crate) fn checked_peer_urls(urls: &[String]) -> Result<Vec<String>, ApiError> {
     let trimmed: Vec<String> = urls.iter().map(|url| lowercase_scheme(url.trim())).collect();
     if trimmed.len() > PEER_URLS_MAX || trimmed.iter().any(|url| url.len() > PEER_URL_BYTES_MAX) {
         return Err(ApiError::LimitExceeded(format!(

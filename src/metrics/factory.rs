@@ -9,7 +9,7 @@ use super::{ranges::RangeDurations, stages::WriteStages, time::Time, timed::Time
 
 /// Amount of exported metrics, as in etcd's `--metrics`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Detail {
+pub(crate) enum Detail {
     /// All metrics except those with many series.
     Basic,
     /// All metrics. This adds `grpc_server_handling_seconds`, which has a histogram for each called method.

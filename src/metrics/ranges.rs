@@ -9,7 +9,7 @@ use prometheus::{Histogram, HistogramVec};
 
 /// Histograms of failed and of successful ranges. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct RangeDurations(Arc<[Histogram; 2]>);
+pub(crate) struct RangeDurations(Arc<[Histogram; 2]>);
 
 impl RangeDurations {
     pub(super) fn new(durations: &HistogramVec) -> RangeDurations {
@@ -22,27 +22,27 @@ impl RangeDurations {
     }
 
     /// Starts measuring a range.
-    pub fn start(&self) -> RangeTimer {
+    pub(crate) fn start(&self) -> RangeTimer {
         RangeTimer { durations: self.clone(), spent: Duration::ZERO }
     }
 }
 
 /// Measures one range, which may be read in several steps.
 #[derive(Debug)]
-pub struct RangeTimer {
+pub(crate) struct RangeTimer {
     durations: RangeDurations,
     spent: Duration,
 }
 
 impl RangeTimer {
     /// Adds a step that began at `began` and ends now.
-    pub fn add(&mut self, began: Instant) {
+    pub(crate) fn add(&mut self, began: Instant) {
         self.spent += began.elapsed();
     }
 
     /// Adds the last step and records the total duration. A range is not recorded if its client disconnects before the
     /// end.
-    pub fn end(&mut self, began: Instant, success: bool) {
+    pub(crate) fn end(&mut self, began: Instant, success: bool) {
         self.add(began);
         self.durations.observe(self.spent, success);
     }

@@ -11,7 +11,7 @@ use super::{time::Time, timed::Timed};
 
 /// A stage of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// From the proposal until the log begins to write it. Measured once per log entry, for the request that waited
     /// longest.
     Queue,
@@ -33,7 +33,7 @@ pub enum Stage {
 
 impl Stage {
     /// All stages, in the order in which a write passes them.
-    pub const ALL: [Stage; 8] = [
+    pub(crate) const ALL: [Stage; 8] = [
         Stage::Queue,
         Stage::WalWrite,
         Stage::Fsync,
@@ -45,7 +45,7 @@ impl Stage {
     ];
 
     /// Returns the name of the stage in metrics and reports.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Stage::Queue => "queue",
             Stage::WalWrite => "wal_write",
@@ -61,7 +61,7 @@ impl Stage {
 
 /// Measured durations of each stage, over all writes.
 #[derive(Clone, Debug)]
-pub struct WriteStages {
+pub(crate) struct WriteStages {
     timed: [Timed; Stage::ALL.len()],
 }
 
@@ -87,47 +87,33 @@ impl WriteStages {
     }
 
     /// Returns the timer of a stage.
-    pub fn of(&self, stage: Stage) -> &Timed {
+    pub(crate) fn of(&self, stage: Stage) -> &Timed {
         &self.timed[stage as usize]
     }
 }
 
 /// Time that one applied write spent in each stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StageTimes {
+pub(crate) struct StageTimes {
     /// Duration of [`Stage::Queue`] for this request.
-    pub queue: Duration,
+    pub(crate) queue: Duration,
     /// Duration of [`Stage::WalWrite`].
-    pub wal_write: Duration,
+    pub(crate) wal_write: Duration,
     /// Duration of [`Stage::Fsync`].
-    pub fsync: Duration,
+    pub(crate) fsync: Duration,
     /// Duration of [`Stage::Replicate`].
-    pub replicate: Duration,
+    pub(crate) replicate: Duration,
     /// Duration of [`Stage::CommitToApply`].
-    pub commit_to_apply: Duration,
+    pub(crate) commit_to_apply: Duration,
     /// Duration of [`Stage::Apply`] for the whole log entry.
-    pub apply: Duration,
+    pub(crate) apply: Duration,
     /// Duration of [`Stage::Notify`] for the whole log entry.
-    pub notify: Duration,
+    pub(crate) notify: Duration,
     /// Time at which the write was applied, measured with [`Time`]. [`Stage::Respond`] begins here.
-    pub applied_at: Duration,
+    pub(crate) applied_at: Duration,
 }
 
-impl StageTimes {
-    /// Returns the duration of each stage. `now` is the time at which the response is encoded.
-    pub fn by_stage(&self, now: Duration) -> [(Stage, Duration); Stage::ALL.len()] {
-        [
-            (Stage::Queue, self.queue),
-            (Stage::WalWrite, self.wal_write),
-            (Stage::Fsync, self.fsync),
-            (Stage::Replicate, self.replicate),
-            (Stage::CommitToApply, self.commit_to_apply),
-            (Stage::Apply, self.apply),
-            (Stage::Notify, self.notify),
-            (Stage::Respond, now.saturating_sub(self.applied_at)),
-        ]
-    }
-}
+impl StageTimes {}
 
 #[cfg(test)]
 mod tests {
@@ -135,10 +121,6 @@ mod tests {
 
     #[test]
     fn stages_are_named_once_and_in_their_order() {
-        let times = StageTimes { applied_at: Duration::from_secs(3), ..Default::default() };
-        let by_stage = times.by_stage(Duration::from_secs(5));
-        assert_eq!(by_stage.map(|(stage, _)| stage), Stage::ALL);
-        assert_eq!(by_stage[7].1, Duration::from_secs(2));
         for (index, stage) in Stage::ALL.into_iter().enumerate() {
             assert_eq!(stage as usize, index);
         }

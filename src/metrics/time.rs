@@ -8,24 +8,24 @@ use std::{
 
 /// A clock that returns the time since a fixed point. Cheap to clone; all clones have the same fixed point.
 #[derive(Clone)]
-pub struct Time {
+pub(crate) struct Time {
     now: Arc<dyn Fn() -> Duration + Send + Sync>,
 }
 
 impl Time {
     /// Creates a clock that reads the time with `now`, which must never decrease.
-    pub fn new(now: impl Fn() -> Duration + Send + Sync + 'static) -> Time {
+    pub(crate) fn new(now: impl Fn() -> Duration + Send + Sync + 'static) -> Time {
         Time { now: Arc::new(now) }
     }
 
     /// Creates a clock from the system's monotonic clock. Its fixed point is now.
-    pub fn system() -> Time {
+    pub(crate) fn system() -> Time {
         let start = Instant::now();
         Time::new(move || start.elapsed())
     }
 
     /// Returns the time since the fixed point.
-    pub fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         (self.now)()
     }
 }

@@ -19,7 +19,7 @@ use super::{
 
 /// Timer of a repeated operation. Cheap to clone; all clones share their state.
 #[derive(Clone, Debug)]
-pub struct Timed {
+pub(crate) struct Timed {
     inner: Arc<Inner>,
 }
 
@@ -40,11 +40,6 @@ impl Timed {
     }
 
     /// Records the duration of one run.
-    pub fn observe(&self, took: Duration) {
-        self.observe_at(self.inner.time.now(), took);
-    }
-
-    /// Like [`Timed::observe`], for a caller that has just read the clock.
     pub(crate) fn observe_at(&self, now: Duration, took: Duration) {
         for histogram in &self.inner.histograms {
             histogram.observe(took.as_secs_f64());
@@ -53,7 +48,7 @@ impl Timed {
     }
 
     /// Starts a run. Only one run may be in progress at a time.
-    pub fn begin(&self) -> Running<'_> {
+    pub(crate) fn begin(&self) -> Running<'_> {
         self.begin_at(self.inner.time.now())
     }
 
@@ -65,7 +60,7 @@ impl Timed {
     }
 
     /// Returns statistics of the last minute, and the duration of the current run so far.
-    pub fn recent(&self) -> Recent {
+    pub(crate) fn recent(&self) -> Recent {
         let now = self.inner.time.now();
         let began = self.inner.began.load(Ordering::Acquire);
         let running = began.checked_sub(1).map(|began| now.saturating_sub(Duration::from_nanos(began)));
@@ -75,27 +70,27 @@ impl Timed {
 
 /// A run in progress. If it is dropped before [`end`](Running::end), the run was aborted and is not recorded.
 #[derive(Debug)]
-pub struct Running<'a> {
+pub(crate) struct Running<'a> {
     timed: &'a Timed,
     began: Duration,
 }
 
 impl Running<'_> {
     /// Returns the start time of the run.
-    pub fn began(&self) -> Duration {
+    pub(crate) fn began(&self) -> Duration {
         self.began
     }
 
     /// Ends the run and records its duration without `other`, the time that another operation took during the run.
     /// Returns the end time.
-    pub fn end_less(self, other: Duration) -> Duration {
+    pub(crate) fn end_less(self, other: Duration) -> Duration {
         let now = self.timed.inner.time.now();
         self.timed.observe_at(now, now.saturating_sub(self.began).saturating_sub(other));
         now
     }
 
     /// Ends the run and records its duration. Returns the end time.
-    pub fn end(self) -> Duration {
+    pub(crate) fn end(self) -> Duration {
         self.end_less(Duration::ZERO)
     }
 }

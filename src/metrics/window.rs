@@ -18,19 +18,19 @@ const BUCKETS: usize = STEPS_PER_OCTAVE * (OCTAVES + 1);
 
 /// Statistics of an operation in the last minute.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Recent {
+pub(crate) struct Recent {
     /// Number of runs.
-    pub count: u64,
+    pub(crate) count: u64,
     /// Median duration. All percentiles are rounded up, by at most a quarter.
-    pub p50: Duration,
+    pub(crate) p50: Duration,
     /// 90th percentile of the durations.
-    pub p90: Duration,
+    pub(crate) p90: Duration,
     /// 99th percentile of the durations.
-    pub p99: Duration,
+    pub(crate) p99: Duration,
     /// Longest duration.
-    pub max: Duration,
+    pub(crate) max: Duration,
     /// Duration of the current run so far; `None` if the operation is not running.
-    pub running: Option<Duration>,
+    pub(crate) running: Option<Duration>,
 }
 
 /// Durations of the last minute.

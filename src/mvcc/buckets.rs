@@ -1,25 +1,25 @@
 //! Names of the buckets in the file and of the keys in bucket `meta`, identical to etcd's.
 
 /// Key-value pairs by revision.
-pub const KEY: &[u8] = b"key";
+pub(crate) const KEY: &[u8] = b"key";
 /// Metadata of the store: log position, compaction progress and storage version.
-pub const META: &[u8] = b"meta";
+pub(crate) const META: &[u8] = b"meta";
 /// Leases.
-pub const LEASE: &[u8] = b"lease";
+pub(crate) const LEASE: &[u8] = b"lease";
 /// Raised alarms.
-pub const ALARM: &[u8] = b"alarm";
+pub(crate) const ALARM: &[u8] = b"alarm";
 /// Cluster version.
-pub const CLUSTER: &[u8] = b"cluster";
+pub(crate) const CLUSTER: &[u8] = b"cluster";
 /// Members.
-pub const MEMBERS: &[u8] = b"members";
+pub(crate) const MEMBERS: &[u8] = b"members";
 /// Removed members.
-pub const MEMBERS_REMOVED: &[u8] = b"members_removed";
+pub(crate) const MEMBERS_REMOVED: &[u8] = b"members_removed";
 /// Authentication state (enabled or not) and its revision.
-pub const AUTH: &[u8] = b"auth";
+pub(crate) const AUTH: &[u8] = b"auth";
 /// Users.
-pub const AUTH_USERS: &[u8] = b"authUsers";
+pub(crate) const AUTH_USERS: &[u8] = b"authUsers";
 /// Roles.
-pub const AUTH_ROLES: &[u8] = b"authRoles";
+pub(crate) const AUTH_ROLES: &[u8] = b"authRoles";
 
 /// Checksums of the other buckets. etcd ignores this bucket.
 pub(crate) const CHECKSUMS: &[u8] = b"revgateChecksums";
@@ -27,7 +27,8 @@ pub(crate) const CHECKSUMS: &[u8] = b"revgateChecksums";
 pub(crate) const STAMPS: &[u8] = b"revgateStamps";
 
 /// All buckets of etcd. Opening a file creates the missing ones.
-pub const ALL: [&[u8]; 10] = [KEY, META, LEASE, ALARM, CLUSTER, MEMBERS, MEMBERS_REMOVED, AUTH, AUTH_USERS, AUTH_ROLES];
+pub(crate) const ALL: [&[u8]; 10] =
+    [KEY, META, LEASE, ALARM, CLUSTER, MEMBERS, MEMBERS_REMOVED, AUTH, AUTH_USERS, AUTH_ROLES];
 
 /// Fill factor of the pages of bucket `key`, which only grows at its end. The value is etcd's.
 pub(super) const KEY_FILL: f64 = 0.9;
@@ -41,13 +42,13 @@ pub(super) const STORAGE_VERSION_KEY: &[u8] = b"storageVersion";
 
 /// Storage version that bucket `meta` contains: the etcd version with the same file format. The format did not change
 /// between 3.6 and 3.7.
-pub const STORAGE_VERSION: &str = "3.7.0";
+pub(crate) const STORAGE_VERSION: &str = "3.7.0";
 
 /// Key of the state of following an etcd, in the bucket `cluster`.
 pub(crate) const FOLLOWING: &[u8] = b"revgateFollowing";
 
 /// Key of the feature level in the bucket `cluster`.
-pub const FEATURE_LEVEL: &[u8] = b"revgateFeatureLevel";
+pub(crate) const FEATURE_LEVEL: &[u8] = b"revgateFeatureLevel";
 
 /// Key of the sources of the times of revisions, in the bucket `meta`.
 pub(super) const SPANS: &[u8] = b"revgateSpans";

@@ -19,33 +19,33 @@ const BUCKET_WRITE_OVERHEAD_BYTES: u64 = 64;
 
 /// A position in the replicated log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct LogPosition {
+pub(crate) struct LogPosition {
     /// Raft term of the entry.
-    pub term: u64,
+    pub(crate) term: u64,
     /// Raft index of the entry.
-    pub index: u64,
+    pub(crate) index: u64,
 }
 
 impl LogPosition {
     /// Position of a file that was restored or imported, before its new log has an entry. No real entry has this
     /// position, because the entry at index 1 always has term 0.
-    pub const RESTORED: LogPosition = LogPosition { term: 1, index: 1 };
+    pub(crate) const RESTORED: LogPosition = LogPosition { term: 1, index: 1 };
 }
 
 /// A write to a bucket other than `key`, committed together with its log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BucketWrite {
+pub(crate) struct BucketWrite {
     /// Name of the bucket, one of [`buckets`](super::buckets).
-    pub bucket: &'static [u8],
+    pub(crate) bucket: &'static [u8],
     /// Key inside the bucket.
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// New value, or `None` to delete the key.
-    pub value: Option<Bytes>,
+    pub(crate) value: Option<Bytes>,
 }
 
 /// A callback for the result of a request, called once. It runs on a thread of the store, or on the caller's thread if
 /// the request is refused immediately.
-pub type Callback = Box<dyn FnOnce(Result<LogPosition, MvccError>) + Send>;
+pub(crate) type Callback = Box<dyn FnOnce(Result<LogPosition, MvccError>) + Send>;
 
 /// One or more requests to compact, which share one compaction.
 pub(super) struct CompactionRequest {

@@ -9,8 +9,7 @@ use crate::bolt;
 
 /// Error returned by the store.
 #[derive(Clone, Debug, Error)]
-#[non_exhaustive]
-pub enum MvccError {
+pub(crate) enum MvccError {
     /// The requested revision has been compacted.
     #[error("revision {requested} has been compacted (compact revision {compacted})")]
     Compacted {

@@ -22,15 +22,15 @@ const ATTEMPTS_MAX: usize = 16;
 
 /// A hash of the key history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeysHash {
+pub(crate) struct KeysHash {
     /// The hash.
-    pub hash: u32,
+    pub(crate) hash: u32,
     /// Compact revision when the hash was calculated; -1 if there was no compaction.
-    pub compact_revision: i64,
+    pub(crate) compact_revision: i64,
     /// Last revision included in the hash.
-    pub revision: i64,
+    pub(crate) revision: i64,
     /// Revision of the store when the hash was calculated.
-    pub store_revision: i64,
+    pub(crate) store_revision: i64,
 }
 
 /// Hashes the history up to revision `requested`. 0 means the current revision, and a negative revision an empty

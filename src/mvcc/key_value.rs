@@ -12,38 +12,29 @@ use crate::{proto::mvccpb, space::Effect};
 
 /// A key-value pair, borrowed from memory or from a mapped page of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct KeyValueRef<'a> {
+pub(crate) struct KeyValueRef<'a> {
     /// The key.
-    pub key: &'a [u8],
+    pub(crate) key: &'a [u8],
     /// Revision of the last creation of the key.
-    pub create_revision: i64,
+    pub(crate) create_revision: i64,
     /// Revision of the last change.
-    pub mod_revision: i64,
+    pub(crate) mod_revision: i64,
     /// Version of the key: 1 on creation, and one more with each later put.
-    pub version: i64,
+    pub(crate) version: i64,
     /// The value.
-    pub value: &'a [u8],
+    pub(crate) value: &'a [u8],
     /// ID of the attached lease; 0 for none.
-    pub lease: i64,
+    pub(crate) lease: i64,
 }
 
 impl<'a> KeyValueRef<'a> {
-    /// Decodes a stored `KeyValue` message without copying. Skips unknown fields.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`MvccError::DamagedRecord`] with revision 0.0 if the bytes are invalid.
-    pub fn decode(encoded: &'a [u8]) -> Result<KeyValueRef<'a>, MvccError> {
-        Self::decode_at(Revision::default(), encoded)
-    }
-
-    /// Decodes the pair stored at `revision`. Errors contain the revision.
+    /// Decodes the pair stored at `revision` without copying. Skips unknown fields. Errors contain the revision.
     pub(super) fn decode_at(revision: Revision, encoded: &'a [u8]) -> Result<KeyValueRef<'a>, MvccError> {
         decode_fields(encoded).map_err(|what| MvccError::DamagedRecord { revision, what: what.to_owned() })
     }
 
     /// Appends the encoded pair. Fields are in ascending order; zero and empty ones are left out.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, KEY_FIELD, self.key);
         put_int64(out, CREATE_REVISION_FIELD, self.create_revision);
         put_int64(out, MOD_REVISION_FIELD, self.mod_revision);
@@ -53,7 +44,7 @@ impl<'a> KeyValueRef<'a> {
     }
 
     /// Returns the size of the encoded pair, in bytes.
-    pub fn encoded_len(&self) -> usize {
+    pub(crate) fn encoded_len(&self) -> usize {
         self.encoded_len_with(self.value.len())
     }
 
@@ -70,7 +61,7 @@ impl<'a> KeyValueRef<'a> {
     }
 
     /// Returns an owned copy.
-    pub fn to_owned(&self) -> mvccpb::KeyValue {
+    pub(crate) fn to_owned(&self) -> mvccpb::KeyValue {
         mvccpb::KeyValue {
             key: Bytes::copy_from_slice(self.key),
             create_revision: self.create_revision,
@@ -97,24 +88,24 @@ impl<'a> From<&'a mvccpb::KeyValue> for KeyValueRef<'a> {
 
 /// Revisions and version of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyMeta {
+pub(crate) struct KeyMeta {
     /// Revision that created the key.
-    pub create_revision: i64,
+    pub(crate) create_revision: i64,
     /// Revision of the last change.
-    pub mod_revision: i64,
+    pub(crate) mod_revision: i64,
     /// Number of puts since the key was created, including the first one.
-    pub version: i64,
+    pub(crate) version: i64,
 }
 
 /// A change of one key.
 #[derive(Debug, PartialEq)]
-pub struct KeyChange {
+pub(crate) struct KeyChange {
     /// Revision of the change.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
     /// True if the change deleted the key.
-    pub tombstone: bool,
+    pub(crate) tombstone: bool,
     /// State of the key after the change. After a deletion, only `key` and `mod_revision` are set.
-    pub kv: mvccpb::KeyValue,
+    pub(crate) kv: mvccpb::KeyValue,
 }
 
 impl KeyChange {
@@ -144,11 +135,11 @@ impl KeyChange {
 
 /// All changes of one main revision, in order of `sub`.
 #[derive(Clone, Debug)]
-pub struct ChangeSet {
+pub(crate) struct ChangeSet {
     /// The main revision.
-    pub revision: i64,
+    pub(crate) revision: i64,
     /// The changes.
-    pub changes: Arc<[Arc<KeyChange>]>,
+    pub(crate) changes: Arc<[Arc<KeyChange>]>,
 }
 
 const WIRE_VARINT: u64 = 0;
@@ -269,6 +260,10 @@ mod tests {
 
     use super::*;
 
+    fn decode(encoded: &[u8]) -> Result<KeyValueRef<'_>, MvccError> {
+        KeyValueRef::decode_at(Revision::default(), encoded)
+    }
+
     fn any_key_value() -> impl Strategy<Value = mvccpb::KeyValue> {
         let number = || prop_oneof![Just(0), Just(-1), 1i64..300, any::<i64>()];
         let bytes = || prop::collection::vec(any::<u8>(), 0..300).prop_map(Bytes::from);
@@ -293,7 +288,7 @@ mod tests {
             KeyValueRef::from(&kv).encode(&mut encoded);
             prop_assert_eq!(&encoded, &kv.encode_to_vec());
             prop_assert_eq!(encoded.len(), KeyValueRef::from(&kv).encoded_len());
-            prop_assert_eq!(KeyValueRef::decode(&encoded).unwrap().to_owned(), kv);
+            prop_assert_eq!(decode(&encoded).unwrap().to_owned(), kv);
         }
 
         #[test]
@@ -302,7 +297,7 @@ mod tests {
         ) {
             // Protobuf groups are the exception: we refuse them, because no known writer uses them and skipping them
             // would need a recursion limit.
-            let ours = KeyValueRef::decode(&bytes);
+            let ours = decode(&bytes);
             match mvccpb::KeyValue::decode(bytes.as_slice()) {
                 Ok(kv) => if let Ok(ours) = ours { prop_assert_eq!(ours.to_owned(), kv) },
                 Err(_) => prop_assert!(ours.is_err()),
@@ -315,7 +310,7 @@ mod tests {
         // key "k"; field 9 varint; field 10 fixed64; field 11 bytes; field 12 fixed32; version 3.
         let encoded =
             b"\x0a\x01k\x48\x96\x01\x51\x01\x02\x03\x04\x05\x06\x07\x08\x5a\x02xy\x65\x01\x02\x03\x04\x20\x03";
-        let kv = KeyValueRef::decode(encoded).unwrap();
+        let kv = decode(encoded).unwrap();
         assert_eq!((kv.key, kv.version), (b"k".as_slice(), 3));
     }
 
@@ -324,8 +319,8 @@ mod tests {
         let mut encoded = Vec::new();
         KeyValueRef { key: b"some key", ..Default::default() }.encode(&mut encoded);
         for length in 1..encoded.len() {
-            assert!(matches!(KeyValueRef::decode(&encoded[..length]), Err(MvccError::DamagedRecord { .. })));
+            assert!(matches!(decode(&encoded[..length]), Err(MvccError::DamagedRecord { .. })));
         }
-        assert_eq!(KeyValueRef::decode(&encoded).unwrap(), KeyValueRef { key: b"some key", ..Default::default() });
+        assert_eq!(decode(&encoded).unwrap(), KeyValueRef { key: b"some key", ..Default::default() });
     }
 }

@@ -13,7 +13,7 @@ mod arriving_keys;
 mod backend;
 mod backend_thread;
 mod batches;
-pub mod buckets;
+pub(crate) mod buckets;
 mod change_history;
 mod checksum;
 mod cold_reads;
@@ -71,27 +71,29 @@ mod values;
 mod verify;
 mod write_txn;
 
-pub use buckets::STORAGE_VERSION;
-pub use commit_queue::{BucketWrite, Callback, LogPosition};
-pub use error::MvccError;
-pub use hash::KeysHash;
-pub use key_value::{ChangeSet, KeyChange, KeyMeta, KeyValueRef};
-pub use offline::{
+#[cfg(test)]
+pub(crate) use self::open_reads::OpenRead;
+pub(crate) use buckets::STORAGE_VERSION;
+pub(crate) use commit_queue::{BucketWrite, Callback, LogPosition};
+pub(crate) use error::MvccError;
+pub(crate) use hash::KeysHash;
+pub(crate) use key_value::{ChangeSet, KeyChange, KeyMeta, KeyValueRef};
+pub(crate) use offline::{
     FileStatus, JumpPlan, KeyAudit, KeyUsage, RevisionBump, SpaceUsage, check_jump, file_status, prepare_new_member,
     reset_log_position,
 };
-pub use open_reads::{FileSnapshot, OpenRead, OpenReads, ReadKind};
-pub use options::{ReclaimOptions, StoreOptions};
-pub use progress::{CompactionPhase, CompactionProgress, ReclaimStatus};
-pub use query::{Filter, RangeQuery, SortOrder, SortTarget};
-pub use range_cursor::{LevelEntry, RangeCursor};
-pub use read_view::KeyHistory;
-pub use replacement::Replacement;
-pub use restore::{Restored, position as stored_position};
-pub use revision::{KeyRange, REVISION_BYTES, Revision, TOMBSTONE_BYTES, prefix_end};
-pub use store::Store;
-pub use verify::misnamed_bucket;
-pub use write_txn::{DeleteOutcome, PutOutcome, WriteTxn};
+pub(crate) use open_reads::{FileSnapshot, OpenReads, ReadKind};
+pub(crate) use options::{ReclaimOptions, StoreOptions};
+pub(crate) use progress::{CompactionPhase, CompactionProgress, ReclaimStatus};
+pub(crate) use query::{Filter, RangeQuery, SortOrder, SortTarget};
+pub(crate) use range_cursor::{LevelEntry, RangeCursor};
+pub(crate) use read_view::KeyHistory;
+pub(crate) use replacement::Replacement;
+pub(crate) use restore::{Restored, position as stored_position};
+pub(crate) use revision::{KeyRange, REVISION_BYTES, Revision, prefix_end};
+pub(crate) use store::Store;
+pub(crate) use verify::misnamed_bucket;
+pub(crate) use write_txn::WriteTxn;
 
 pub(crate) use self::{
     arriving_keys::ArrivingKeys,
@@ -119,10 +121,4 @@ pub(crate) use self::{
     tables::{Tables, row_digest, table_of},
     usage_view::{ScopeOf, UsageView},
     verify::{damaged_values, verify_small_buckets},
-};
-
-// Names of an earlier release.
-#[doc(hidden)]
-pub use self::{
-    FileSnapshot as PinnedFile, KeyChange as Record, ReclaimStatus as ReclaimProgress, SpaceUsage as Biggest,
 };

@@ -17,7 +17,7 @@ use crate::{bolt, metrics::Time, sync::Mutex};
 
 /// Kind of an open read, by the data that the read protects from deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadKind {
+pub(crate) enum ReadKind {
     /// A range read, which keeps history from its revision on.
     Range,
     /// A snapshot or hash, which keeps the pages of the file.
@@ -26,22 +26,22 @@ pub enum ReadKind {
 
 /// A read in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenRead {
+pub(crate) struct OpenRead {
     /// Kind of the read.
-    pub kind: ReadKind,
+    pub(crate) kind: ReadKind,
     /// Revision that the read sees.
-    pub revision: i64,
+    pub(crate) revision: i64,
     /// Time since the read was opened.
-    pub age: Duration,
+    pub(crate) age: Duration,
 }
 
 /// A summary of the reads in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OpenReads {
+pub(crate) struct OpenReads {
     /// Number of reads in progress.
-    pub total: usize,
+    pub(crate) total: usize,
     /// Details of the oldest reads, oldest first.
-    pub oldest: Vec<OpenRead>,
+    pub(crate) oldest: Vec<OpenRead>,
 }
 
 /// The registry of all reads in progress.
@@ -149,7 +149,7 @@ enum SnapshotState {
 
 /// A snapshot of the file as of one commit. The store can end a snapshot that keeps too much deleted data in the file.
 #[derive(Debug)]
-pub struct FileSnapshot {
+pub(crate) struct FileSnapshot {
     state: Arc<Mutex<SnapshotState>>,
     size_bytes: u64,
     /// The verification, and the number of bytes by which it is ahead of the reads.
@@ -172,7 +172,7 @@ impl FileSnapshot {
     }
 
     /// Returns the length of the snapshot in bytes.
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
@@ -183,7 +183,7 @@ impl FileSnapshot {
     ///
     /// Returns [`MvccError::SnapshotEnded`] if the store ended the snapshot. If the file is damaged, one of the reads
     /// fails, at the latest the one that reaches the end.
-    pub fn read(&self, offset: u64, buf: &mut [u8]) -> Result<usize, MvccError> {
+    pub(crate) fn read(&self, offset: u64, buf: &mut [u8]) -> Result<usize, MvccError> {
         let is_last = offset.saturating_add(buf.len() as u64) >= self.size_bytes;
         self.with_tx(|tx| {
             let (verifier, ahead) = &mut *self.verification.lock();
@@ -207,7 +207,7 @@ impl FileSnapshot {
     }
 
     /// Returns the position of the last log entry in the snapshot.
-    pub fn position(&self) -> Result<LogPosition, MvccError> {
+    pub(crate) fn position(&self) -> Result<LogPosition, MvccError> {
         self.with_tx(restore::position)
     }
 
@@ -217,7 +217,7 @@ impl FileSnapshot {
     }
 
     /// Returns all pairs of a small bucket.
-    pub fn bucket_pairs(&self, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
+    pub(crate) fn bucket_pairs(&self, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
         self.with_tx(|tx| restore::bucket_pairs(tx, bucket))
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Phase of a compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CompactionPhase {
+pub(crate) enum CompactionPhase {
     /// Waits for reads in progress below the revision.
     Reads,
     /// Removes old revisions from the index.
@@ -15,30 +15,30 @@ pub enum CompactionPhase {
 
 /// Progress of a compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompactionProgress {
+pub(crate) struct CompactionProgress {
     /// Current phase.
-    pub phase: CompactionPhase,
+    pub(crate) phase: CompactionPhase,
     /// Revision up to which the file has been compacted.
-    pub done_revision: i64,
+    pub(crate) done_revision: i64,
     /// Revision at which the compaction ends.
-    pub target_revision: i64,
+    pub(crate) target_revision: i64,
     /// Number of compaction requests that wait for the end of this one.
-    pub waiting: usize,
+    pub(crate) waiting: usize,
     /// Time since the start.
-    pub age: Duration,
+    pub(crate) age: Duration,
 }
 
 /// Progress of a run that reclaims unused space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReclaimStatus {
+pub(crate) struct ReclaimStatus {
     /// True if a client requested a defragmentation and waits for it.
-    pub is_requested: bool,
+    pub(crate) is_requested: bool,
     /// True if open read transactions of the file block the run.
-    pub is_blocked: bool,
+    pub(crate) is_blocked: bool,
     /// Pages moved so far.
-    pub pages_moved: u64,
+    pub(crate) pages_moved: u64,
     /// Bytes by which the file has shrunk so far.
-    pub reclaimed_bytes: u64,
+    pub(crate) reclaimed_bytes: u64,
     /// Time since the start.
-    pub age: Duration,
+    pub(crate) age: Duration,
 }

@@ -7,7 +7,7 @@ use super::{KeyRange, index::KeyState};
 
 /// Sort order of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum SortOrder {
+pub(crate) enum SortOrder {
     /// Ascending by the sort target. Without a filter, the limit applies before sorting, as in etcd.
     #[default]
     None,
@@ -19,7 +19,7 @@ pub enum SortOrder {
 
 /// Field by which a result is sorted. Equal elements are in ascending key order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum SortTarget {
+pub(crate) enum SortTarget {
     /// The key.
     #[default]
     Key,
@@ -35,20 +35,20 @@ pub enum SortTarget {
 
 /// A filter by revision. A bound of 0 means no limit. A negative upper bound excludes all keys, as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Filter {
+pub(crate) struct Filter {
     /// Lowest accepted modification revision.
-    pub min_mod_revision: i64,
+    pub(crate) min_mod_revision: i64,
     /// Highest accepted modification revision.
-    pub max_mod_revision: i64,
+    pub(crate) max_mod_revision: i64,
     /// Lowest accepted create revision.
-    pub min_create_revision: i64,
+    pub(crate) min_create_revision: i64,
     /// Highest accepted create revision.
-    pub max_create_revision: i64,
+    pub(crate) max_create_revision: i64,
 }
 
 impl Filter {
     /// Returns true if the filter accepts every key.
-    pub fn is_none(&self) -> bool {
+    pub(crate) fn is_none(&self) -> bool {
         *self == Filter::default()
     }
 
@@ -61,34 +61,34 @@ impl Filter {
 
 /// A range query.
 #[derive(Clone, Debug)]
-pub struct RangeQuery {
+pub(crate) struct RangeQuery {
     /// Keys to read.
-    pub range: KeyRange,
+    pub(crate) range: KeyRange,
     /// Revision to read at; 0 or less for the current one.
-    pub revision: i64,
+    pub(crate) revision: i64,
     /// Maximum number of pairs to return; 0 or less for no limit.
-    pub limit: i64,
+    pub(crate) limit: i64,
     /// Sort order of the result.
-    pub order: SortOrder,
+    pub(crate) order: SortOrder,
     /// Field by which the result is sorted.
-    pub target: SortTarget,
+    pub(crate) target: SortTarget,
     /// True if values are left out.
-    pub keys_only: bool,
+    pub(crate) keys_only: bool,
     /// True if only the count is returned.
-    pub count_only: bool,
+    pub(crate) count_only: bool,
     /// Filter by revision.
-    pub filter: Filter,
+    pub(crate) filter: Filter,
     /// Text that the returned keys contain; empty for all keys.
-    pub name_contains: Bytes,
+    pub(crate) name_contains: Bytes,
     /// Last key of the previous page, when reading pages in key order.
-    pub after: Option<Bytes>,
+    pub(crate) after: Option<Bytes>,
     /// Number of keys in the whole range, if already known.
-    pub known_count: Option<i64>,
+    pub(crate) known_count: Option<i64>,
 }
 
 impl RangeQuery {
     /// Returns a query for all pairs in the range at the current revision, in key order.
-    pub fn all(range: KeyRange) -> RangeQuery {
+    pub(crate) fn all(range: KeyRange) -> RangeQuery {
         RangeQuery {
             range,
             revision: 0,

@@ -27,7 +27,7 @@ const LOCKED_MATCHED_KEYS_MAX: usize = 1_000;
 /// A compaction above the revision of the cursor waits for the cursor, but only for a limited time. After that, the
 /// next chunk fails with [`MvccError::Compacted`].
 #[derive(Debug)]
-pub struct RangeCursor {
+pub(crate) struct RangeCursor {
     view: ReadView,
     query: RangeQuery,
     _guard: ReadGuard,
@@ -47,7 +47,7 @@ pub struct RangeCursor {
 
 /// An entry visited by [`RangeCursor::read_level`].
 #[derive(Clone, Copy, Debug)]
-pub enum LevelEntry<'e> {
+pub(crate) enum LevelEntry<'e> {
     /// A key.
     Pair(KeyValueRef<'e>),
     /// The common prefix of one or more keys, up to and including the delimiter.
@@ -116,12 +116,16 @@ impl RangeCursor {
     }
 
     /// Returns the revision of the store when the cursor was opened, for the response header.
-    pub fn store_revision(&self) -> i64 {
+    pub(crate) fn store_revision(&self) -> i64 {
         self.store_revision
     }
 
     /// Visits up to `keys_max` further pairs in the order of the result. Returns false if nothing is left.
-    pub fn next_chunk(&mut self, keys_max: usize, visit: &mut dyn FnMut(KeyValueRef<'_>)) -> Result<bool, MvccError> {
+    pub(crate) fn next_chunk(
+        &mut self,
+        keys_max: usize,
+        visit: &mut dyn FnMut(KeyValueRef<'_>),
+    ) -> Result<bool, MvccError> {
         self.next_chunk_while(keys_max, &mut |kv| {
             visit(kv);
             ControlFlow::Continue(())
@@ -130,7 +134,7 @@ impl RangeCursor {
 
     /// Visits up to `keys_max` further pairs in the order of the result. The chunk ends early after a pair for which
     /// `visit` breaks. Returns false if nothing is left.
-    pub fn next_chunk_while(
+    pub(crate) fn next_chunk_while(
         &mut self,
         keys_max: usize,
         visit: &mut dyn FnMut(KeyValueRef<'_>) -> ControlFlow<()>,
@@ -180,7 +184,7 @@ impl RangeCursor {
 
     /// Ends a result in key order after the pairs returned so far, as if the limit were reached. At least one pair must
     /// have been returned.
-    pub fn end_page(&mut self) -> Result<(), MvccError> {
+    pub(crate) fn end_page(&mut self) -> Result<(), MvccError> {
         if let Rest::Scan(after) = std::mem::replace(&mut self.rest, Rest::Done) {
             self.query.limit = i64::try_from(self.returned).unwrap_or(i64::MAX).max(1);
             self.rest = self.scan(after, 1, &mut |_| ControlFlow::Break(()))?;
@@ -190,18 +194,18 @@ impl RangeCursor {
 
     /// Returns true if the limit cut off further pairs, and the number of keys in the range at the revision of the
     /// cursor. Both are only valid after the last chunk.
-    pub fn more_and_count(&self) -> (bool, i64) {
+    pub(crate) fn more_and_count(&self) -> (bool, i64) {
         (self.more, self.count)
     }
 
     /// Returns the revision at which the pairs are read.
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.view.revision
     }
 
     /// Returns the key after which the next page starts, if the limit cut off a result in key order. Only valid after
     /// the last chunk.
-    pub fn page_end(&self) -> Option<&[u8]> {
+    pub(crate) fn page_end(&self) -> Option<&[u8]> {
         self.page_end.as_deref()
     }
 
@@ -209,7 +213,7 @@ impl RangeCursor {
     /// folder, which is the part of a key up to the delimiter. All keys of the range must have the same first
     /// `prefix_bytes` bytes. Stops at the limit of the query, or when `visit` breaks. Takes one index lookup per entry,
     /// however many keys a folder contains.
-    pub fn read_level(
+    pub(crate) fn read_level(
         &mut self,
         prefix_bytes: usize,
         delimiter: &[u8],

@@ -26,15 +26,15 @@ pub(super) struct ReadView {
 
 /// The stored versions of a key.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct KeyHistory {
+pub(crate) struct KeyHistory {
     /// Revision of the store when the history was read.
-    pub revision: i64,
+    pub(crate) revision: i64,
     /// Revision of the last compaction, or -1 if there was none. It may have deleted older versions.
-    pub compact_revision: i64,
+    pub(crate) compact_revision: i64,
     /// Versions, newest first: the revision, and the pair or `None` after a deletion.
-    pub versions: Vec<(i64, Option<mvccpb::KeyValue>)>,
+    pub(crate) versions: Vec<(i64, Option<mvccpb::KeyValue>)>,
     /// True if there are older versions that were not read.
-    pub more: bool,
+    pub(crate) more: bool,
 }
 
 /// Reads up to `versions_max` versions of a key that are older than the revision `before`, newest first. Each version

@@ -28,7 +28,7 @@ type Attachments = Vec<(i64, Bytes)>;
 type LeaseRestore = Box<dyn FnOnce(&mut dyn FnMut() -> Attachments) + Send + Sync>;
 
 /// An open file with its key index.
-pub struct Replacement {
+pub(crate) struct Replacement {
     pub(super) db: bolt::Db,
     pub(super) contents: Contents,
     /// False if the records were verified and collected while they arrived.
@@ -52,7 +52,7 @@ impl Replacement {
     }
 
     /// Returns the position of the last log entry in the file.
-    pub fn position(&self) -> LogPosition {
+    pub(crate) fn position(&self) -> LogPosition {
         self.contents.restored.position
     }
 
@@ -65,17 +65,17 @@ impl Replacement {
     }
 
     /// Returns the newest revision in the file.
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.contents.current_revision
     }
 
     /// Removes and returns the keys that have a lease, as (lease ID, key).
-    pub fn take_lease_attachments(&mut self) -> Vec<(i64, Bytes)> {
+    pub(crate) fn take_lease_attachments(&mut self) -> Vec<(i64, Bytes)> {
         std::mem::take(&mut self.contents.restored.lease_attachments)
     }
 
     /// Returns all pairs of a small bucket.
-    pub fn bucket_pairs(&self, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
+    pub(crate) fn bucket_pairs(&self, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
         restore::bucket_pairs(&self.db.read()?, bucket)
     }
 

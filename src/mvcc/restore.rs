@@ -59,11 +59,11 @@ const CHECK_STEP_BYTES: u64 = 256 << 10;
 
 /// State found in the file when it was opened.
 #[derive(Debug)]
-pub struct Restored {
+pub(crate) struct Restored {
     /// Position of the last log entry in the file.
-    pub position: LogPosition,
+    pub(crate) position: LogPosition,
     /// Existing keys with a lease, as (lease ID, key).
-    pub lease_attachments: Vec<(i64, Bytes)>,
+    pub(crate) lease_attachments: Vec<(i64, Bytes)>,
 }
 
 /// The state of a store as read from its file.
@@ -221,7 +221,7 @@ fn stored_gaps_below(tx: &bolt::ReadTx) -> Result<Option<i64>, MvccError> {
 }
 
 /// Returns the position of the last log entry in the file.
-pub fn position(tx: &bolt::ReadTx) -> Result<LogPosition, MvccError> {
+pub(crate) fn position(tx: &bolt::ReadTx) -> Result<LogPosition, MvccError> {
     Ok(LogPosition { term: number(tx, buckets::TERM)?, index: number(tx, buckets::CONSISTENT_INDEX)? })
 }
 

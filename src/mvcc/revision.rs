@@ -5,9 +5,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 /// Length of a stored revision, in bytes.
-pub const REVISION_BYTES: usize = 17;
+pub(crate) const REVISION_BYTES: usize = 17;
 /// Length of a stored tombstone revision, in bytes.
-pub const TOMBSTONE_BYTES: usize = 18;
+pub(crate) const TOMBSTONE_BYTES: usize = 18;
 
 /// Highest revision that a write can get. The next one still fits into an `i64`, so requests can refer to it.
 pub(super) const REVISION_MAX: i64 = i64::MAX - 1;
@@ -17,17 +17,17 @@ const TOMBSTONE_MARK: u8 = b't';
 
 /// A point in the history of the store, ordered by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Revision {
+pub(crate) struct Revision {
     /// Number of the transaction.
-    pub main: i64,
+    pub(crate) main: i64,
     /// Number of the change in the transaction, starting at 0.
-    pub sub: u32,
+    pub(crate) sub: u32,
 }
 
 impl Revision {
     /// Encodes the revision as in bucket `key` and in the compaction marks (etcd's format): both numbers big-endian,
     /// separated by `_`.
-    pub fn encode(self) -> [u8; REVISION_BYTES] {
+    pub(crate) fn encode(self) -> [u8; REVISION_BYTES] {
         let mut out = [SEPARATOR; REVISION_BYTES];
         out[..8].copy_from_slice(&self.main.to_be_bytes());
         out[9..].copy_from_slice(&u64::from(self.sub).to_be_bytes());
@@ -35,7 +35,7 @@ impl Revision {
     }
 
     /// Encodes the revision of a deletion as in bucket `key`: like [`encode`](Self::encode), followed by a `t`.
-    pub fn encode_tombstone(self) -> [u8; TOMBSTONE_BYTES] {
+    pub(crate) fn encode_tombstone(self) -> [u8; TOMBSTONE_BYTES] {
         let mut out = [TOMBSTONE_MARK; TOMBSTONE_BYTES];
         out[..REVISION_BYTES].copy_from_slice(&self.encode());
         out
@@ -47,7 +47,7 @@ impl Revision {
     }
 
     /// Decodes a stored revision. The flag is true for a tombstone. Returns `None` if the input is not a revision.
-    pub fn decode(stored: &[u8]) -> Option<(Revision, bool)> {
+    pub(crate) fn decode(stored: &[u8]) -> Option<(Revision, bool)> {
         let (plain, mark) = stored.split_at_checked(REVISION_BYTES)?;
         let tombstone = match mark {
             [] => false,
@@ -65,7 +65,7 @@ impl Revision {
 
 /// The range of keys of a request, by etcd's rules for `key` and `range_end`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum KeyRange {
+pub(crate) enum KeyRange {
     /// A single key.
     Single(Bytes),
     /// The keys from `start` up to, but not including, `end`.
@@ -80,7 +80,7 @@ pub enum KeyRange {
 }
 
 /// Returns the first possible key after all keys with a prefix, or `None` if there is none.
-pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
+pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
     let mut end = prefix[..=last].to_vec();
     end[last] += 1;
@@ -92,7 +92,7 @@ impl KeyRange {
 
     /// Creates the range for a request. An empty `range_end` selects only `key`, and `"\0"` selects all keys from `key`
     /// on. Any other `range_end` that is not above `key` gives an empty range.
-    pub fn new(key: Bytes, range_end: Bytes) -> KeyRange {
+    pub(crate) fn new(key: Bytes, range_end: Bytes) -> KeyRange {
         match range_end.as_ref() {
             [] => KeyRange::Single(key),
             [0] => KeyRange::From(key),
@@ -101,7 +101,7 @@ impl KeyRange {
     }
 
     /// Returns true if the key is in the range.
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         match self {
             KeyRange::Single(only) => key == only,
             KeyRange::Bounded { start, end } => start <= key && key < end.as_ref(),
@@ -110,7 +110,7 @@ impl KeyRange {
     }
 
     /// Returns true if no key can be in the range.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         matches!(self, KeyRange::Bounded { start, end } if end <= start)
     }
 

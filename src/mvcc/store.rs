@@ -49,7 +49,7 @@ use crate::{
 /// Dropping the last clone without [`close`](Store::close) does not write pending changes to the file. These changes
 /// are then only in the log.
 #[derive(Clone, Debug)]
-pub struct Store {
+pub(crate) struct Store {
     handle: Arc<Handle>,
 }
 
@@ -62,12 +62,8 @@ struct Handle {
 impl Store {
     /// Opens a store: reads the file, builds the key index, resumes an unfinished compaction and starts the backend
     /// thread. Damaged values do not prevent this, but reading them fails.
-    pub fn open(db: bolt::Db, options: StoreOptions, metrics: &Metrics) -> Result<(Store, Restored), MvccError> {
-        Store::open_with_index(db, None, options, metrics)
-    }
-
-    /// Like [`Store::open`], but takes the key index from a file if a clean stop has saved it there.
-    pub(crate) fn open_with_index(
+    /// Takes the key index from a file if a clean stop has saved it there.
+    pub(crate) fn open(
         db: bolt::Db,
         index: Option<&IndexFile<'_>>,
         options: StoreOptions,
@@ -139,18 +135,18 @@ impl Store {
     }
 
     /// Returns the revision of the newest visible change; 1 for a new store.
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.shared().revisions.read().current
     }
 
     /// Returns the revision of the last compaction, or -1 if there was none. Reads below it fail.
-    pub fn compact_revision(&self) -> i64 {
+    pub(crate) fn compact_revision(&self) -> i64 {
         self.shared().revisions.read().compacted
     }
 
     /// Returns the maximum number of keys that a read has to check. Callers use it to estimate the duration and the
     /// memory of a read.
-    pub fn scanned_keys_max(&self, query: &RangeQuery) -> u64 {
+    pub(crate) fn scanned_keys_max(&self, query: &RangeQuery) -> u64 {
         let (known, live) = self.known_and_live_keys(&query.range);
         // A read also has to skip deleted keys that still have history.
         let skipped = if query.revision > 0 { known - live } else { super::skipped_keys_max(known, live) };
@@ -160,7 +156,7 @@ impl Store {
     /// Returns the number of keys in a range that have history, deleted ones included, and the number of keys that
     /// exist now. A range of a single key always counts as one existing key. Reads a number of index nodes proportional
     /// to the height of the index.
-    pub fn known_and_live_keys(&self, range: &KeyRange) -> (u64, u64) {
+    pub(crate) fn known_and_live_keys(&self, range: &KeyRange) -> (u64, u64) {
         match range {
             KeyRange::Single(_) => (1, 1),
             _ => self.shared().revisions.read().index.known_and_live(range),
@@ -168,7 +164,7 @@ impl Store {
     }
 
     /// Returns the approximate memory that the next start needs for all keys, revisions and leases, in bytes.
-    pub fn key_memory_bytes(&self) -> u64 {
+    pub(crate) fn key_memory_bytes(&self) -> u64 {
         self.memory().stored_peak()
     }
 
@@ -193,12 +189,8 @@ impl Store {
     }
 
     /// Returns up to `versions_max` stored versions of a key, newest first. Stops after `bytes_max` bytes of values.
-    pub fn history(&self, key: &[u8], versions_max: usize, bytes_max: usize) -> Result<KeyHistory, MvccError> {
-        self.history_before(key, i64::MAX, versions_max, bytes_max)
-    }
-
-    /// Returns the part of [`Store::history`] that is older than a revision.
-    pub(crate) fn history_before(
+    /// Only versions below the revision `before` count.
+    pub(crate) fn history(
         &self,
         key: &[u8],
         before: i64,
@@ -209,7 +201,7 @@ impl Store {
     }
 
     /// Returns true if the key was created at this revision.
-    pub fn was_created(&self, key: &[u8], revision: i64) -> bool {
+    pub(crate) fn was_created(&self, key: &[u8], revision: i64) -> bool {
         let state = self.shared().revisions.read().index.get(key, revision);
         state.is_some_and(|state| state.created == revision)
     }
@@ -221,12 +213,12 @@ impl Store {
     }
 
     /// Returns the size of the key's current value in bytes; 0 if the key does not exist.
-    pub fn value_bytes(&self, key: &[u8]) -> Result<u64, MvccError> {
+    pub(crate) fn value_bytes(&self, key: &[u8]) -> Result<u64, MvccError> {
         Ok(self.get(key, 0)?.map_or(0, |kv| kv.value.len() as u64))
     }
 
     /// Opens a range read. Fails for compacted and future revisions.
-    pub fn range(&self, query: &RangeQuery) -> Result<RangeCursor, MvccError> {
+    pub(crate) fn range(&self, query: &RangeQuery) -> Result<RangeCursor, MvccError> {
         self.select(query, None)
     }
 
@@ -240,7 +232,7 @@ impl Store {
     }
 
     /// Returns the state of a key at a revision; 0 for the current one.
-    pub fn get(&self, key: &[u8], revision: i64) -> Result<Option<mvccpb::KeyValue>, MvccError> {
+    pub(crate) fn get(&self, key: &[u8], revision: i64) -> Result<Option<mvccpb::KeyValue>, MvccError> {
         self.shared().get(key, |revisions| revisions.readable(revision))
     }
 
@@ -263,7 +255,7 @@ impl Store {
     ///
     /// Returns [`MvccError::Compacted`] if `from` is below the compact revision. The changes of the compact revision
     /// itself are still complete.
-    pub fn changes_since(
+    pub(crate) fn changes_since(
         &self,
         from: i64,
         revisions_max: usize,
@@ -273,12 +265,12 @@ impl Store {
     }
 
     /// Begins a write transaction. Only the apply loop may call this method.
-    pub fn write(&self) -> WriteTxn<'_> {
+    pub(crate) fn write(&self) -> WriteTxn<'_> {
         WriteTxn::begin(self.shared())
     }
 
     /// Adds writes to other buckets to the log entry in progress. Only the apply loop may call this method.
-    pub fn stage(&self, writes: Vec<BucketWrite>) {
+    pub(crate) fn stage(&self, writes: Vec<BucketWrite>) {
         let mut digests = self.shared().digests.lock();
         writes.iter().for_each(|write| digests.write(write.bucket, &write.key, write.value.as_deref()));
         drop(digests);
@@ -288,7 +280,7 @@ impl Store {
 
     /// Ends a log entry. The backend thread later writes all changes since the last call in one commit, together with
     /// `position` as the consistent index. Does not wait for the disk. Only the apply loop may call this method.
-    pub fn end_entry(&self, position: LogPosition) {
+    pub(crate) fn end_entry(&self, position: LogPosition) {
         if let Some(journal) = &mut *self.shared().journal.lock() {
             journal.end_entry(position.index, self.shared().state_digest());
         }
@@ -308,13 +300,13 @@ impl Store {
     /// Compacts history below `revision`. New reads below it fail immediately, and the deletions follow later. Calls
     /// `done` when they are complete and durable. Only the apply loop may call this method, before the `end_entry` of
     /// the same log entry.
-    pub fn compact(&self, revision: i64, done: Option<Callback>) -> Result<(), MvccError> {
+    pub(crate) fn compact(&self, revision: i64, done: Option<Callback>) -> Result<(), MvccError> {
         compaction::request(self.shared(), revision, done)
     }
 
     /// Asks the backend thread to commit all complete log entries now. `done` gets the position that is then durable.
     /// After `close` or a failure, calls `done` with an error on the caller's thread.
-    pub fn flush(&self, done: Callback) {
+    pub(crate) fn flush(&self, done: Callback) {
         self.shared().backend.flush(done);
     }
 
@@ -323,7 +315,7 @@ impl Store {
     ///
     /// Concurrent requests share one run. Reads and writes continue, because the thread works in small steps and
     /// handles them in between.
-    pub fn defragment(&self, done: Callback) {
+    pub(crate) fn defragment(&self, done: Callback) {
         self.shared().backend.defragment(done);
     }
 
@@ -333,7 +325,7 @@ impl Store {
     /// # Errors
     ///
     /// Returns [`MvccError::Busy`] if new compactions kept interrupting the hash.
-    pub fn hash_keys(&self, revision: i64) -> Result<KeysHash, MvccError> {
+    pub(crate) fn hash_keys(&self, revision: i64) -> Result<KeysHash, MvccError> {
         let started = Instant::now();
         let _guard = self.shared().reads.register(ReadKind::File, self.revision());
         let hash = hash::keys(self.shared(), revision)?;
@@ -343,7 +335,7 @@ impl Store {
 
     /// Hashes the whole file as of the last commit. Call [`flush`](Store::flush) first to include all changes. Takes
     /// time proportional to the size of the file.
-    pub fn hash_file(&self) -> Result<u32, MvccError> {
+    pub(crate) fn hash_file(&self) -> Result<u32, MvccError> {
         let started = Instant::now();
         let _guard = self.shared().reads.register(ReadKind::File, self.revision());
         let hash = hash::file(&self.shared().read_file()?)?;
@@ -354,44 +346,44 @@ impl Store {
     /// Opens a snapshot of the file as of the last commit. Call [`flush`](Store::flush) first to include all changes.
     /// An open snapshot keeps deleted data in the file, so the file can grow. If snapshots keep more than
     /// [`StoreOptions::snapshot_kept_bytes_max`], the store ends the oldest one.
-    pub fn snapshot(&self) -> Result<FileSnapshot, MvccError> {
+    pub(crate) fn snapshot(&self) -> Result<FileSnapshot, MvccError> {
         let revision = self.shared().flushed_revision.load(Ordering::Acquire);
         let shared = self.shared();
         Ok(FileSnapshot::new(shared.read_file()?, &shared.reads, Arc::clone(&shared.faults), revision))
     }
 
     /// Returns the number of reads in progress, and the oldest `reads_max` of them.
-    pub fn open_reads(&self, reads_max: usize) -> OpenReads {
+    pub(crate) fn open_reads(&self, reads_max: usize) -> OpenReads {
         self.shared().reads.oldest(reads_max)
     }
 
     /// Returns the progress of the current compaction, if there is one.
-    pub fn compaction(&self) -> Option<CompactionProgress> {
+    pub(crate) fn compaction(&self) -> Option<CompactionProgress> {
         let (started, progress) = (*self.shared().compaction.lock())?;
         Some(CompactionProgress { age: self.shared().metrics.time.now().saturating_sub(started), ..progress })
     }
 
     /// Returns the progress of the run that reclaims unused space, if there is one.
-    pub fn reclaim(&self) -> Option<ReclaimStatus> {
+    pub(crate) fn reclaim(&self) -> Option<ReclaimStatus> {
         let (started, progress) = (*self.shared().reclaim.lock())?;
         Some(ReclaimStatus { age: self.shared().metrics.time.now().saturating_sub(started), ..progress })
     }
 
     /// Returns the position of the last log entry that is durable in the file.
-    pub fn durable_position(&self) -> LogPosition {
+    pub(crate) fn durable_position(&self) -> LogPosition {
         self.shared().backend.durable()
     }
 
     /// Sets the index of the last log entry that the write-ahead log holds durably. Later entries are not written to
     /// the file, because a crash could remove them from the log. If this method is never called, all entries may be
     /// written.
-    pub fn set_durable_log_index(&self, index: u64) {
+    pub(crate) fn set_durable_log_index(&self, index: u64) {
         self.shared().backend.set_durable_log_index(index);
     }
 
     /// Returns all pairs of a bucket as of the last commit. Only suitable for small buckets, such as leases, alarms and
     /// members.
-    pub fn bucket_pairs(&self, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
+    pub(crate) fn bucket_pairs(&self, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
         restore::bucket_pairs(&self.shared().read_file()?, bucket)
     }
 
@@ -401,89 +393,79 @@ impl Store {
     }
 
     /// Returns the path of the file.
-    pub fn path(&self) -> Result<PathBuf, MvccError> {
+    pub(crate) fn path(&self) -> Result<PathBuf, MvccError> {
         Ok(self.shared().db()?.path().to_owned())
     }
 
     /// Opens a file for [`replace`](Self::replace). Takes time proportional to the size of the file.
-    pub fn open_replacement(&self, disk: &dyn Disk, path: &Path) -> Result<Replacement, MvccError> {
-        self.open_arrived(disk, path, None)
-    }
-
-    /// Like [`Store::open_replacement`], without reading the records that were collected while the file arrived.
-    pub(crate) fn open_arrived(
+    /// Does not read the records that were collected while the file arrived.
+    pub(crate) fn open_replacement(
         &self,
         disk: &dyn Disk,
         path: &Path,
         arrived: Option<ArrivingKeys>,
     ) -> Result<Replacement, MvccError> {
-        let db = self.shared().db()?.open_known_replacement(disk, path, &|id| arrived.as_ref()?.leaf_pages(id))?;
+        let db = self.shared().db()?.open_replacement(disk, path, &|id| arrived.as_ref()?.leaf_pages(id))?;
         Replacement::load(db, self.memory(), arrived)
     }
 
     /// Asks the backend thread to switch to another file, and to discard all unwritten changes. Only the apply loop may
     /// call this method, and it must apply no entry until `done` is called.
-    pub fn replace(&self, replacement: Replacement, done: Callback) {
+    pub(crate) fn replace(&self, replacement: Replacement, done: Callback) {
         self.shared().backend.replace(replacement, done);
     }
 
     /// Returns the space used by the store, in bytes: the bytes in use in the file after the last step of the backend
     /// thread, and applied bytes that are not in the file yet. Takes only two atomic loads, so it is cheap enough for
     /// every request.
-    pub fn used_bytes(&self) -> u64 {
+    pub(crate) fn used_bytes(&self) -> u64 {
         self.shared().in_use_bytes.load(Ordering::Relaxed).saturating_add(self.unwritten_bytes())
     }
 
     /// Returns the number of applied bytes that are not in the file yet. The store accepts any amount, so the apply
     /// loop must wait while [`is_behind`](Self::is_behind) returns true.
-    pub fn unwritten_bytes(&self) -> u64 {
+    pub(crate) fn unwritten_bytes(&self) -> u64 {
         self.shared().backend.unwritten_bytes()
     }
 
     /// Returns true if the apply loop should wait for a commit before it applies more changes.
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.unwritten_bytes() > self.shared().options.unwritten_bytes_max.min(self.memory().shares().unwritten())
     }
 
     /// Starts a commit now, and calls `resume` after the next commit. If no commit can succeed, returns false and never
     /// calls `resume`. The apply loop must then continue without waiting, because deletes and compactions free space on
     /// a full disk. Only the apply loop may call this method.
-    pub fn resume_after_commit(&self, resume: Box<dyn FnOnce() + Send>) -> bool {
+    pub(crate) fn resume_after_commit(&self, resume: Box<dyn FnOnce() + Send>) -> bool {
         self.shared().backend.resume_after_commit(resume)
-    }
-
-    /// Returns the reason if the file cannot grow, or `None` if it can. While the file cannot grow, applied changes
-    /// stay in memory and in the log. Deletes and compactions are still written as long as the reserve lasts.
-    pub fn shortage(&self) -> Option<String> {
-        self.space().data(|data| data.full_reason().cloned())
     }
 
     /// Returns the space available to commits when it was last measured, in bytes. Includes the space by which the file
     /// can grow.
-    pub fn free_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         self.space().data(|data| data.free_bytes())
     }
 
     /// Measures and returns the space available to commits now, in bytes. Queries the file system.
-    pub fn measure_free_bytes(&self) -> u64 {
+    pub(crate) fn measure_free_bytes(&self) -> u64 {
         // After an error, the last measurement stays.
         drop(self.shared().measure_space());
         self.free_bytes()
     }
 
     /// Returns the size of the file as of the last commit, in bytes; 0 if the store is closed.
-    pub fn db_size_bytes(&self) -> u64 {
+    pub(crate) fn db_size_bytes(&self) -> u64 {
         self.shared().db().map_or(0, |db| db.size_bytes())
     }
 
     /// Returns the size of the file without its free pages as of the last commit, in bytes; 0 if the store is closed.
-    pub fn db_size_in_use_bytes(&self) -> u64 {
+    pub(crate) fn db_size_in_use_bytes(&self) -> u64 {
         self.shared().db().map_or(0, |db| db.size_in_use_bytes())
     }
 
     /// Sets the callback for fatal errors of the backend thread, such as a failed fsync or a damaged page. Must be
     /// called once, before the store is used. The member must stop after such an error.
-    pub fn on_fatal(&self, callback: FatalCallback) {
+    pub(crate) fn on_fatal(&self, callback: FatalCallback) {
         let mut slot = self.shared().on_fatal.lock();
         match self.shared().backend.check_usable() {
             Ok(()) => *slot = Some(callback),
@@ -493,7 +475,7 @@ impl Store {
     }
 
     /// Commits all pending changes, stops the backend thread and closes the file.
-    pub fn close(&self) -> Result<(), MvccError> {
+    pub(crate) fn close(&self) -> Result<(), MvccError> {
         self.handle.shut(Stop::AfterCommit).map(drop)
     }
 

@@ -92,7 +92,7 @@ pub(super) fn check_bucket_names(tx: &bolt::ReadTx) -> Result<(), MvccError> {
 ///
 /// An entry that is not a bucket is damage. If a known bucket is missing, an unknown bucket is damage too: it is
 /// probably the missing bucket with a damaged name, and creating the missing bucket anew would hide the damage.
-pub fn misnamed_bucket(tx: &bolt::ReadTx) -> Result<Option<(u64, String)>, MvccError> {
+pub(crate) fn misnamed_bucket(tx: &bolt::ReadTx) -> Result<Option<(u64, String)>, MvccError> {
     let (mut found, mut unknown) = (Vec::new(), None);
     let mut cursor = tx.root().cursor();
     let mut name = cursor.first()?;

@@ -29,28 +29,12 @@ const RANGE_CHUNK_KEYS: usize = 1_000;
 /// Maximum number of changes undone under one lock. Small in tests, so that the model tests reach it.
 const UNDONE_CHANGES_MAX: usize = if cfg!(test) { 3 } else { 1_024 };
 
-/// Result of a put.
-#[derive(Debug)]
-pub struct PutOutcome {
-    /// Previous state of the key, if the key existed and the caller asked for it.
-    pub previous: Option<mvccpb::KeyValue>,
-}
-
-/// Result of a delete.
-#[derive(Debug)]
-pub struct DeleteOutcome {
-    /// Number of deleted keys.
-    pub deleted: i64,
-    /// Previous states of the deleted keys in key order, if the caller asked for them.
-    pub previous: Vec<mvccpb::KeyValue>,
-}
-
 /// A write transaction. All its changes get the same main revision and become visible together on [`end`](Self::end).
 ///
 /// Reads through the transaction include its own changes. Only one write transaction exists at a time. Dropping it
 /// without a call to `end` discards the changes.
 #[derive(Debug)]
-pub struct WriteTxn<'a> {
+pub(crate) struct WriteTxn<'a> {
     shared: &'a Arc<Shared>,
     base_revision: i64,
     changes: Vec<Arc<KeyChange>>,
@@ -82,24 +66,19 @@ impl<'a> WriteTxn<'a> {
         }
     }
 
-    /// Returns the revision of the store before this transaction.
-    pub fn base_revision(&self) -> i64 {
-        self.base_revision
-    }
-
     /// Returns the revision of the store after this transaction: the base revision, plus one if anything changed.
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.base_revision + i64::from(!self.changes.is_empty())
     }
 
     /// Returns the current state of a key, including this transaction's changes.
-    pub fn get(&self, key: &[u8]) -> Result<Option<mvccpb::KeyValue>, MvccError> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<mvccpb::KeyValue>, MvccError> {
         self.shared.get(key, |_| Ok(self.revision()))
     }
 
     /// Returns the current revisions and version of a key, including this transaction's changes. Does not read the
     /// value or the file.
-    pub fn key_meta(&self, key: &[u8]) -> Option<KeyMeta> {
+    pub(crate) fn key_meta(&self, key: &[u8]) -> Option<KeyMeta> {
         self.shared.revisions.read().index.get(key, self.revision()).map(|state| state.meta())
     }
 
@@ -122,9 +101,8 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Sets a key. `lease` is the ID of a lease, or 0 for none. The caller must check that the lease exists.
-    pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64, want_previous: bool) -> Result<PutOutcome, MvccError> {
+    pub(crate) fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Result<(), MvccError> {
         self.check_writable()?;
-        let previous = if want_previous { self.get(&key)? } else { None };
         let revision = self.next_revision();
         // Only this transaction changes the key. Readers need not wait for the checksum.
         let before = self.shared.revisions.read().index.get(&key, revision.main);
@@ -134,14 +112,14 @@ impl<'a> WriteTxn<'a> {
         let (state, change) = self.add(before, state, KeyChange { revision, tombstone: false, kv });
         self.shared.revisions.write().add(state, change);
         self.puts += 1;
-        Ok(PutOutcome { previous })
+        Ok(())
     }
 
-    /// Deletes all existing keys of the range, in key order. Each deletion is a separate change.
-    pub fn delete_range(&mut self, range: &KeyRange, want_previous: bool) -> Result<DeleteOutcome, MvccError> {
+    /// Deletes all existing keys of the range, in key order. Each deletion is a separate change. Returns their number.
+    pub(crate) fn delete_range(&mut self, range: &KeyRange) -> Result<i64, MvccError> {
         self.check_writable()?;
         let view = ReadView { shared: Arc::clone(self.shared), revision: self.revision() };
-        let (mut deleted, mut previous, mut after) = (0, Vec::new(), None);
+        let (mut deleted, mut after) = (0, None);
         loop {
             let (mut keys, mut states) = (Vec::new(), Vec::new());
             let revisions = self.shared.revisions.read();
@@ -151,12 +129,6 @@ impl<'a> WriteTxn<'a> {
                 ControlFlow::Continue(())
             })?;
             drop(revisions);
-            if want_previous {
-                view.visit_values(&states, &mut |kv| {
-                    previous.push(kv.to_owned());
-                    ControlFlow::Continue(())
-                })?;
-            }
             deleted += keys.len() as i64;
             let shared = self.shared;
             let mut revisions = shared.revisions.write();
@@ -171,7 +143,7 @@ impl<'a> WriteTxn<'a> {
             }
         }
         self.deletes += 1;
-        Ok(DeleteOutcome { deleted, previous })
+        Ok(deleted)
     }
 
     /// Adds a change that another store has made. All changes of the transaction must have one main revision, above that
@@ -198,7 +170,7 @@ impl<'a> WriteTxn<'a> {
     ///
     /// Returns the same values as [`RangeCursor::more_and_count`]. The read ends when `visit` breaks; the values are
     /// then incomplete.
-    pub fn range(
+    pub(crate) fn range(
         &self,
         query: &RangeQuery,
         visit: &mut dyn FnMut(KeyValueRef<'_>) -> ControlFlow<()>,
@@ -221,7 +193,7 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Publishes the changes to readers. Returns `None` if there were none.
-    pub fn end(mut self) -> Option<ChangeSet> {
+    pub(crate) fn end(mut self) -> Option<ChangeSet> {
         let metrics = &self.shared.metrics;
         metrics.put_total.inc_by(self.puts);
         metrics.delete_total.inc_by(self.deletes);

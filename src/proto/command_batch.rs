@@ -11,7 +11,7 @@ const TIME_BYTES: usize = 24;
 
 impl CommandBatch {
     /// Encodes a batch of encoded commands. Unlike the generated encoder, this allocates no memory per command.
-    pub fn encode_parts(commands: &[Vec<u8>], id: u64) -> Vec<u8> {
+    pub(crate) fn encode_parts(commands: &[Vec<u8>], id: u64) -> Vec<u8> {
         let rest = CommandBatch { commands: Vec::new(), id };
         let mut out =
             Vec::with_capacity(bytes::encoded_len_repeated(COMMANDS_FIELD, commands) + rest.encoded_len() + TIME_BYTES);

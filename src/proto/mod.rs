@@ -3,7 +3,7 @@
 //! The same types are used for requests and responses, for values in the backend file and for commands in the log.
 //! Transport and JSON encoding are left to `api`.
 
-#![allow(missing_docs, clippy::all, reason = "generated code")]
+#![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
 
 pub(crate) mod backup;
 pub(crate) mod command;
@@ -16,10 +16,11 @@ pub(crate) mod wire;
 // `peerpb`, `grpc::health::v1`.
 include!(concat!(env!("OUT_DIR"), "/packages.rs"));
 
-#[allow(unreachable_pub, dead_code, reason = "generated code")]
+#[allow(dead_code, reason = "generated code")]
 pub(crate) mod privatepb {
     include!(concat!(env!("OUT_DIR"), "/privatepb.rs"));
 }
 
 /// Descriptors of all .proto files, for reflection.
-pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+#[cfg(test)]
+pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -17,11 +17,11 @@ use futures_util::{TryStreamExt as _, stream::FuturesUnordered};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::error::ServerError;
+use super::error::MemberError;
 use crate::{
     api::PeerServer,
     apply::ReplicatedState,
-    config::{Config, FirstStart, Settings},
+    config::{FirstStart, Settings},
     consensus::{ConsensusError, Identity, PeerCall},
     disk::{self, Disk, OpenMode},
     error::Reason,
@@ -48,11 +48,11 @@ pub(super) async fn run(
     state: &ReplicatedState,
     peers: &PeerServer,
     config: &Settings,
-) -> Result<Option<Identity>, ServerError> {
+) -> Result<Option<Identity>, MemberError> {
     // The record is in the directory of the log, so that it is lost together with the log.
     let file = RecordFile { disk: &**disk, path: wal_dir.join("bootstrap") };
     let failed =
-        |source| ServerError::DataDir { path: wal_dir.to_owned(), action: "use the file `bootstrap` in", source };
+        |source| MemberError::DataDir { path: wal_dir.to_owned(), action: "use the file `bootstrap` in", source };
     let stored = file.read();
     let is_unused = [LogPosition::default(), LogPosition::RESTORED].contains(&state.store.durable_position());
     if !is_unused
@@ -95,7 +95,7 @@ pub(super) async fn run(
 }
 
 /// Returns a hash of the keys and of a pending jump. Members that disagree on the jump would diverge at their first write.
-fn data_hash(store: &Store) -> Result<u32, ServerError> {
+fn data_hash(store: &Store) -> Result<u32, MemberError> {
     let keys = store.hash_keys(0)?.hash;
     Ok(store.pending_jump().map_or(keys, |jump| crc32c::crc32c_append(keys, &jump.above.to_be_bytes())))
 }
@@ -144,7 +144,7 @@ struct Discovery<'a> {
 }
 
 impl Discovery<'_> {
-    async fn wait_for(&self, member: Member) -> Result<Outcome, ServerError> {
+    async fn wait_for(&self, member: Member) -> Result<Outcome, MemberError> {
         let mut report_at = Instant::now();
         loop {
             let error = match self.ask(&member).await? {
@@ -164,22 +164,22 @@ impl Discovery<'_> {
         }
     }
 
-    fn not_listed(&self) -> ServerError {
+    fn not_listed(&self) -> MemberError {
         if self.config.repairing_from.is_some() {
-            return ServerError::Removed { id: self.local_id };
+            return MemberError::Removed { id: self.local_id };
         }
-        let Config { name, initial_cluster, data_dir, .. } = &**self.config;
+        let Settings { name, initial_cluster, data_dir, .. } = self.config;
         let urls = initial_cluster.get(name).map(|urls| urls.join(",")).unwrap_or_default();
         let (name, urls) = (shell::quote(name), shell::quote(urls));
         let reason = format!(
             "the cluster does not list this member, and may have removed it: to add it, run `etcdctl member add {name} \
              --peer-urls {urls}` on a running member, and start this one again"
         );
-        ServerError::FirstStart { data_dir: data_dir.clone(), reasons: vec![reason] }
+        MemberError::FirstStart { data_dir: data_dir.clone(), reasons: vec![reason] }
     }
 
     /// Makes one attempt. The inner error is temporary.
-    async fn ask(&self, member: &Member) -> Result<Result<Outcome, String>, ServerError> {
+    async fn ask(&self, member: &Member) -> Result<Result<Outcome, String>, MemberError> {
         if self.mode == FirstStart::Join {
             return Ok(self.join(member).await);
         }
@@ -188,13 +188,13 @@ impl Discovery<'_> {
         match self.call(self.peers.transport().control(member.id, request)).await {
             Ok(Response::Bootstrap(other)) if other.incarnations.get(&self.local_id).is_none_or(is_own) => {
                 if other.data_hash != self.data_hash {
-                    return Err(ServerError::DataDiffers { other: member.name.clone() });
+                    return Err(MemberError::DataDiffers { other: member.name.clone() });
                 }
                 let incarnation = other.incarnations.get(&member.id).copied().unwrap_or_default();
                 Ok(Ok(Outcome::Initial { id: member.id, incarnation }))
             }
-            Ok(_) if self.is_restored => Err(ServerError::RestoredAlone { other: member.name.clone() }),
-            Ok(_) if self.mode == FirstStart::Create => Err(ServerError::DataLost { witness: member.name.clone() }),
+            Ok(_) if self.is_restored => Err(MemberError::RestoredAlone { other: member.name.clone() }),
+            Ok(_) if self.mode == FirstStart::Create => Err(MemberError::DataLost { witness: member.name.clone() }),
             Err(error) if self.mode == FirstStart::Create => Ok(Err(error)),
             Ok(_) => Ok(self.join(member).await),
             Err(first) => Ok(self.join(member).await.map_err(|error| {
@@ -208,7 +208,7 @@ impl Discovery<'_> {
     }
 
     async fn join(&self, via: &Member) -> Result<Outcome, String> {
-        let Config { name, initial_cluster, initial_cluster_token, .. } = &**self.config;
+        let Settings { name, initial_cluster, initial_cluster_token, .. } = self.config;
         let peer_urls = initial_cluster.get(name).cloned().unwrap_or_default();
         let listed_urls = initial_cluster.values().flatten().cloned().collect();
         // Tools for etcd remove a member and empty its directory, while its supervisor still restarts it.

@@ -1,11 +1,11 @@
 //! The listeners for clients and for metrics, from binding to serving.
 
 use super::{
-    error::ServerError,
+    error::MemberError,
     listen::{self, Listener, SocketFile},
 };
 use crate::{
-    api::{ClientRequests, HttpOptions, HttpServer, Serves, Tls, Tracing},
+    api::{ClientRequests, HttpServer, Serves, Tls, Tracing},
     config::Settings,
     metrics::Metrics,
     service::Services,
@@ -25,7 +25,7 @@ pub(super) struct ClientListeners {
 }
 
 impl ClientListeners {
-    pub(super) fn bind(settings: &Settings) -> Result<ClientListeners, ServerError> {
+    pub(super) fn bind(settings: &Settings) -> Result<ClientListeners, MemberError> {
         let clients = listen::bind(&settings.listen_client_urls, "--listen-client-urls", settings)?;
         let metrics = listen::bind(&settings.listen_metrics_urls, "--listen-metrics-urls", settings)?;
         let http_only = listen::bind(&settings.listen_client_http_urls, "--listen-client-http-urls", settings)?;
@@ -41,7 +41,7 @@ impl ClientListeners {
         (tls, tracing): (Option<Tls>, Option<Tracing>),
         services: Services,
         metrics: &Metrics,
-    ) -> Result<(HttpServer, Vec<SocketFile>), ServerError> {
+    ) -> Result<(HttpServer, Vec<SocketFile>), MemberError> {
         let of_clients = if self.http_only.is_empty() { ClientRequests::All } else { ClientRequests::GrpcOnly };
         let (mut listeners, mut socket_files) = (Vec::new(), Vec::new());
         for (group, serves, requests) in [
@@ -49,21 +49,12 @@ impl ClientListeners {
             (self.clients, Serves::Everything, of_clients),
             (self.metrics, Serves::Metrics, ClientRequests::All),
         ] {
-            for (listener, file) in group.into_iter().map(|listener| listener.into_http(serves)) {
-                listeners.push((listener, requests));
+            for (listener, file) in group.into_iter().map(|listener| listener.into_http(serves, requests)) {
+                listeners.push(listener);
                 socket_files.extend(file);
             }
         }
-        let options = HttpOptions {
-            request_bytes_max: settings.request_bytes_max,
-            connections_max: settings.connections_max,
-            transport: settings.transport.clone(),
-            request_log: settings.request_log.clone(),
-            tracing,
-            tls,
-        };
-        let limits = (settings.streams_max, settings.has_explicit_connections_max());
-        let server = HttpServer::start_with(listeners, options, limits, services, metrics.clone());
-        Ok((server.map_err(ServerError::Http)?, socket_files))
+        let server = HttpServer::start(listeners, settings, tls, tracing, services, metrics.clone());
+        Ok((server.map_err(MemberError::Http)?, socket_files))
     }
 }

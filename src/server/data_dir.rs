@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    error::{ServerError, WalDirProblem},
+    error::{MemberError, WalDirProblem},
     layout::{DB_FILE, LOCK_FILE, MEMBER_DIR, SNAP_DIR, UNFINISHED_MEMBER_DIR, WAL_DIR},
     start_check::{self, LinkState, LogPlace},
     wal_link,
@@ -36,9 +36,9 @@ pub(super) struct DataDir {
 
 impl DataDir {
     /// Checks the existing files, creates missing directories, and locks them.
-    pub(super) fn open(disk: &Arc<dyn Disk>, config: &Settings) -> Result<DataDir, ServerError> {
+    pub(super) fn open(disk: &Arc<dyn Disk>, config: &Settings) -> Result<DataDir, MemberError> {
         let (path, member_dir) = (&*config.data_dir, config.data_dir.join(MEMBER_DIR));
-        let failed = |action| move |source| ServerError::DataDir { path: path.to_owned(), action, source };
+        let failed = |action| move |source| MemberError::DataDir { path: path.to_owned(), action, source };
         check_restore_finished(&**disk, path).map_err(failed("use"))?;
         let has_lock = disk.exists(&member_dir.join(LOCK_FILE)).map_err(failed("create"))?;
         let existing_lock = has_lock.then(|| lock_data_dir(&**disk, path)).transpose()?;
@@ -61,7 +61,7 @@ impl DataDir {
         Ok(data_dir)
     }
 
-    fn link_log(&self, disk: &dyn Disk) -> Result<(), ServerError> {
+    fn link_log(&self, disk: &dyn Disk) -> Result<(), MemberError> {
         let (LogPlace::Outside { dir, link }, Some(lock)) = (&self.place, &self.wal_lock) else { return Ok(()) };
         let id = match link {
             LinkState::Linked(id) => Some(*id),
@@ -141,8 +141,8 @@ impl DataDir {
     }
 
     /// Releases the data dir, and removes the process id from the lock file.
-    pub(super) fn release(self) -> Result<(), ServerError> {
-        let failed = |source| ServerError::DataDir { path: self.path.clone(), action: "release", source };
+    pub(super) fn release(self) -> Result<(), MemberError> {
+        let failed = |source| MemberError::DataDir { path: self.path.clone(), action: "release", source };
         self.lock.set_len(0).map_err(failed)
     }
 }
@@ -175,7 +175,7 @@ fn check_restore_finished(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 }
 
 /// Locks a data dir without looking at its files. Returns `None` if it has no directory `member`.
-pub(super) fn lock_existing(disk: &dyn Disk, path: &Path) -> Result<Option<Box<dyn File>>, ServerError> {
+pub(super) fn lock_existing(disk: &dyn Disk, path: &Path) -> Result<Option<Box<dyn File>>, MemberError> {
     disk.exists(&path.join(MEMBER_DIR)).unwrap_or(false).then(|| lock_data_dir(disk, path)).transpose()
 }
 
@@ -186,17 +186,17 @@ pub(super) fn is_abandoned(disk: &dyn Disk, path: &Path) -> bool {
     lock.and_then(|lock| lock.read_exact_at(&mut text, 0)).is_ok() && text == ABANDONED
 }
 
-fn lock_data_dir(disk: &dyn Disk, path: &Path) -> Result<Box<dyn File>, ServerError> {
-    let failed = |source| ServerError::DataDir { path: path.to_owned(), action: "lock", source };
+fn lock_data_dir(disk: &dyn Disk, path: &Path) -> Result<Box<dyn File>, MemberError> {
+    let failed = |source| MemberError::DataDir { path: path.to_owned(), action: "lock", source };
     let lock = open_lock(disk, &path.join(MEMBER_DIR).join(LOCK_FILE)).map_err(failed)?;
     if !lock.try_lock_exclusive().map_err(failed)? {
         let holder = read_holder(&*lock).map_err(failed)?;
-        return Err(ServerError::DataDirInUse { path: path.to_owned(), holder });
+        return Err(MemberError::DataDirInUse { path: path.to_owned(), holder });
     }
     Ok(lock)
 }
 
-fn lock_wal_dir(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn File>, ServerError> {
+fn lock_wal_dir(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn File>, MemberError> {
     let failed = |action| move |source| WalDirProblem::io(dir, action, source);
     create_store_dir(disk, dir, dir).map_err(failed("create"))?;
     let lock = open_lock(disk, &dir.join(wal_link::TO_DATA)).map_err(failed("lock"))?;

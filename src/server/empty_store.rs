@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    error::ServerError,
+    error::MemberError,
     host::Host,
     identity,
     layout::{DB_FILE, MEMBER_DIR, ROSTER_FILE},
@@ -112,9 +112,9 @@ pub(super) async fn wait_if_listed_elsewhere(host: &dyn Host, config: &Settings)
 }
 
 /// Opens the peer port for a moment, without a service behind it. Returns true if a running cluster has called.
-async fn is_called(host: &dyn Host, config: &Settings) -> Result<bool, ServerError> {
-    if config.tls.peers.self_signed_years.is_some() {
-        let failed = |source| ServerError::DataDir { path: config.data_dir.clone(), action: "create", source };
+async fn is_called(host: &dyn Host, config: &Settings) -> Result<bool, MemberError> {
+    if config.peers.tls_policy.self_signed_years.is_some() {
+        let failed = |source| MemberError::DataDir { path: config.data_dir.clone(), action: "create", source };
         create_store_dir(&**host.disk(), &config.data_dir, &config.data_dir).map_err(failed)?;
         tls::create_for_peers(config)?;
     }

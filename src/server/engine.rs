@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use super::{
     data_dir::DataDir,
     empty_store,
-    error::{DamagedLog, ServerError},
+    error::{DamagedLog, MemberError},
     host::{Host, RaftParts},
     identity, layout, memory_limit,
     monitor::Monitor,
@@ -29,7 +29,7 @@ use crate::{
     apply::{Applier, ReplicatedState},
     auth::{AuthStore, oidc::OidcTokens},
     bolt::{self, Db},
-    config::{Config, OidcConfig, QUOTA_DEFAULT_BYTES, RootPassword, Settings},
+    config::{OidcConfig, QUOTA_DEFAULT_BYTES, RootPassword, Settings},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
     disk::Disk,
     features::{
@@ -44,6 +44,7 @@ use crate::{
     member::Core,
     member::spawn_blocking,
     members::Members,
+    memory::BORROWED_EVENTS_BYTES_MAX,
     memory::{CATCH_UP_BYTES_MAX, LIMIT_BYTES_MIN, WATCH_STREAM_BYTES_MAX},
     metrics::Metrics,
     mvcc::{IndexFile, LogPosition, ReclaimOptions, Store, StoreOptions},
@@ -93,7 +94,7 @@ impl Engine {
         config: &Settings,
         client_urls: Vec<String>,
         metrics: &Metrics,
-    ) -> Result<Engine, ServerError> {
+    ) -> Result<Engine, MemberError> {
         let (host, disk, member_dir) = (&site.host, site.host.disk(), config.data_dir.join(layout::MEMBER_DIR));
         let run_time = saved_run_time(&member_dir.join(layout::HOLD_FILE), &member_dir.join(layout::DB_FILE));
         let download_path = member_dir.join(layout::SOURCE_SNAPSHOT_FILE);
@@ -105,7 +106,7 @@ impl Engine {
             .iter()
             .flat_map(OidcConfig::issuers)
             .try_for_each(|oidc| issuer::check_files(&oidc))
-            .map_err(ServerError::Worker)?;
+            .map_err(MemberError::Worker)?;
         let (data_dir, mut state) = {
             let (host, config, metrics) = (Arc::clone(host), config.clone(), metrics.clone());
             run_blocking(move || open_files(&*host, &config, &metrics)).await?
@@ -116,7 +117,7 @@ impl Engine {
         site.memory.lock().closed = None;
         if config.peers.force_new_cluster {
             let path = config.data_dir.clone();
-            site.end_divergence().map_err(|source| ServerError::DataDir { path, action: "write to", source })?;
+            site.end_divergence().map_err(|source| MemberError::DataDir { path, action: "write to", source })?;
         } else if let Some(reason) = site.divergence() {
             state.members.set_diverged(true);
             state.store.faults().set_difference(Some(reason));
@@ -128,7 +129,7 @@ impl Engine {
             biased;
             () = peers::poll_until(is_displaced) => {
                 site.plan_restart();
-                Err(ServerError::Worker("other files have appeared during the start".into()))
+                Err(MemberError::Worker("other files have appeared during the start".into()))
             }
             peers = async {
                 let peers = PeerPort::connect(host, &wal_dir, &mut state, config, metrics).await?;
@@ -145,7 +146,7 @@ impl Engine {
         };
         let started = host.start_raft(parts).await;
         let consensus = started.map_err(|error| consensus_error(error, &**disk, &data_dir, &state.store))?;
-        let services = Services::with_settings(config, state.clone(), consensus.clone(), link, metrics);
+        let services = Services::new(config, state.clone(), consensus.clone(), link, metrics);
         let upgrade = Arc::clone(&services.features.upgrade);
         *upgrade.earlier.lock() = run_time;
         services.features.repair.site.get_or_init(|| site.clone());
@@ -153,17 +154,17 @@ impl Engine {
         let comparison = services.features.repair.compare_at_start();
         peers.server.serve(services.peer.clone());
         let tasks = BackgroundTasks::start(config, &services);
-        let announce = peers::announce(services.cluster.clone(), Config::clone(config), client_urls);
+        let announce = peers::announce(services.cluster.clone(), Settings::clone(config), client_urls);
         let announce = async move {
             upgrade.start().await;
             future::join(announce, comparison).await;
         };
         let (announcing, members) = (AbortOnDropHandle::new(task::spawn(announce)), Arc::clone(&state.members));
         let monitor = Monitor::start(site, &services, data_dir.has_separate_log())
-            .map_err(|error| ServerError::Worker(format!("cannot start a thread: {error}")))?;
+            .map_err(|error| MemberError::Worker(format!("cannot start a thread: {error}")))?;
         let backup = config.backup.as_ref().map(|backup| BackupThreads::start(backup, &services.features.backup));
         let backup =
-            backup.transpose().map_err(|error| ServerError::Worker(format!("cannot start the backup: {error}")))?;
+            backup.transpose().map_err(|error| MemberError::Worker(format!("cannot start the backup: {error}")))?;
         let backup = backup.unwrap_or_default();
         let key_fetches = services.features.issuer_keys.clone().zip(config.oidc.clone()).map(|(keys, oidc)| {
             let names = oidc.issuers().into_iter().map(|each| each.issuer).collect();
@@ -173,7 +174,7 @@ impl Engine {
         let mut engine = Engine {
             _key_fetches: key_fetches,
             removal_search: config.peers.rejoin.then(|| {
-                AbortOnDropHandle::new(task::spawn(peers::find_removal(services.clone(), Config::clone(config))))
+                AbortOnDropHandle::new(task::spawn(peers::find_removal(services.clone(), Settings::clone(config))))
             }),
             memory_limit: AbortOnDropHandle::new(task::spawn(memory_limit::follow(
                 Arc::clone(host),
@@ -216,14 +217,14 @@ impl Engine {
             reason = condemned => {
                 let is_repairable = consensus.is_condemned() && members.voters() != [members.local_id()].into();
                 engine.abandon(()).await;
-                Err(if is_repairable { ServerError::NeedsRepair { damage: reason } } else { ConsensusError::Raft(reason).into() })
+                Err(if is_repairable { MemberError::NeedsRepair { damage: reason } } else { ConsensusError::Raft(reason).into() })
             }
-            _ = members.local_removal().wait() => engine.stop(()).await.and(Err(ServerError::Removed { id: members.local_id() })),
-            () = peers::orphaned(&consensus, &members, config) => engine.stop(()).await.and(Err(ServerError::NoSnapshot { id: members.local_id() })),
+            _ = members.local_removal().wait() => engine.stop(()).await.and(Err(MemberError::Removed { id: members.local_id() })),
+            () = peers::orphaned(&consensus, &members, config) => engine.stop(()).await.and(Err(MemberError::NoSnapshot { id: members.local_id() })),
             () = catch_up => if config.follow.is_none() || engine.state.can_follow() {
                 Ok(engine)
             } else {
-                engine.stop(()).await.and(Err(ServerError::NotEmptyForFollow { path: config.data_dir.clone() }))
+                engine.stop(()).await.and(Err(MemberError::NotEmptyForFollow { path: config.data_dir.clone() }))
             },
         }
     }
@@ -291,12 +292,12 @@ impl Engine {
     }
 
     /// Closes all layers in order. Dropping `threads` must stop the threads that have served clients.
-    pub(super) async fn stop(self, threads: impl Sized) -> Result<(), ServerError> {
+    pub(super) async fn stop(self, threads: impl Sized) -> Result<(), MemberError> {
         self.stop_within(threads, Duration::ZERO).await
     }
 
     /// Like [`Engine::stop`], with the time that is left for the stop. Saving the key index may take that time.
-    pub(super) async fn stop_within(self, threads: impl Sized, time_left: Duration) -> Result<(), ServerError> {
+    pub(super) async fn stop_within(self, threads: impl Sized, time_left: Duration) -> Result<(), MemberError> {
         drop((self.announcing, self.late_answer, self.removal_search, self.memory_limit));
         // The worker threads must run until the keys of clients that waited for a lock or an election are deleted.
         self.tasks.stop().await;
@@ -339,14 +340,14 @@ fn index_file<'a>(disk: &'a dyn Disk, path: &'a Path, members: &Members) -> Inde
     IndexFile { disk, path, cluster_id: members.cluster_id(), member_id: members.local_id() }
 }
 
-fn read_password(source: &RootPassword) -> Result<Zeroizing<String>, ServerError> {
+fn read_password(source: &RootPassword) -> Result<Zeroizing<String>, MemberError> {
     const FILE_BYTES_MAX: u64 = 4 << 10;
     let path = match source {
         RootPassword::File(path) => path,
         RootPassword::Text(password) => return Ok(Zeroizing::new(password.clone())),
     };
     let failed =
-        |why: String| ServerError::Worker(format!("cannot use --root-password-file {}: {why}", path.display()));
+        |why: String| MemberError::Worker(format!("cannot use --root-password-file {}: {why}", path.display()));
     let content = Zeroizing::new(text::read_file(path, FILE_BYTES_MAX).map_err(|error| failed(error.to_string()))?);
     match text::without_line_break(&content) {
         password if password.lines().count() == 1 => Ok(Zeroizing::new(password.into())),
@@ -376,9 +377,9 @@ async fn await_late_answer(site: Arc<Site>, core: Core) {
 
 /// Runs `work` on a thread that may wait for the disk.
 async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, ServerError> + Send + 'static,
-) -> Result<T, ServerError> {
-    let failed = |error| ServerError::Worker(format!("the thread that opens or closes the data file failed: {error}"));
+    work: impl FnOnce() -> Result<T, MemberError> + Send + 'static,
+) -> Result<T, MemberError> {
+    let failed = |error| MemberError::Worker(format!("the thread that opens or closes the data file failed: {error}"));
     spawn_blocking(work).await.map_err(failed)?
 }
 
@@ -387,7 +388,7 @@ pub(super) fn open_files(
     host: &dyn Host,
     config: &Settings,
     metrics: &Metrics,
-) -> Result<(DataDir, ReplicatedState), ServerError> {
+) -> Result<(DataDir, ReplicatedState), MemberError> {
     let (disk, clock) = (host.disk(), host.clock());
     let tokens = token_provider::token_provider(&config.auth_tokens, clock.clone())?;
     let data_dir = DataDir::open(disk, config)?;
@@ -430,18 +431,18 @@ pub(super) fn open_files(
     if config.backup.is_some() {
         store.start_journal(store.memory().shares().journal())?;
     }
-    let hub = Hub::start_borrowing(store.clone(), hub_options(config), clock, metrics);
+    let hub = Hub::start(store.clone(), hub_options(config), clock, metrics);
 
     Ok((data_dir, ReplicatedState { store, lessor, members, alarms, auth, hub }))
 }
 
 /// Commits the applied entries before clients can write. A later start, also of an earlier release, then sees in the
 /// data file that an empty directory or an older copy is not this member's log.
-pub(super) async fn store_log_position(store: &Store, wait_max: Duration) -> Result<(), ServerError> {
+pub(super) async fn store_log_position(store: &Store, wait_max: Duration) -> Result<(), MemberError> {
     let (sender, flushed) = tokio::sync::oneshot::channel();
     store.flush(Box::new(move |result| drop(sender.send(result))));
     if [LogPosition::default(), LogPosition::RESTORED].contains(&store.durable_position()) {
-        flushed.await.map_err(|error| ServerError::Worker(format!("cannot close the data file: {error}")))??;
+        flushed.await.map_err(|error| MemberError::Worker(format!("cannot close the data file: {error}")))??;
     } else {
         // A member with data must start on a full disk too. `Server::failure` reports other errors.
         drop(tokio::time::timeout(wait_max, flushed).await);
@@ -450,10 +451,10 @@ pub(super) async fn store_log_position(store: &Store, wait_max: Duration) -> Res
 }
 
 /// Adds the paths of the files, and advice, to an error of starting the consensus.
-fn consensus_error(error: ConsensusError, disk: &dyn Disk, data_dir: &DataDir, store: &Store) -> ServerError {
+fn consensus_error(error: ConsensusError, disk: &dyn Disk, data_dir: &DataDir, store: &Store) -> MemberError {
     match error {
         ConsensusError::Wal(damage @ (WalError::Damaged { .. } | WalError::Missing { .. })) => {
-            ServerError::LogDamaged(Box::new(DamagedLog {
+            MemberError::LogDamaged(Box::new(DamagedLog {
                 damage,
                 db_path: data_dir.db_path(),
                 new_data_dir: layout::restored_dir(data_dir.path()),
@@ -464,22 +465,22 @@ fn consensus_error(error: ConsensusError, disk: &dyn Disk, data_dir: &DataDir, s
             }))
         }
         ConsensusError::Apart(what) => {
-            ServerError::LogMismatch { wal_dir: data_dir.wal_dir(), db_path: data_dir.db_path(), what }
+            MemberError::LogMismatch { wal_dir: data_dir.wal_dir(), db_path: data_dir.db_path(), what }
         }
         // Applying the log again has read a damaged value.
-        ConsensusError::Raft(reason) if store.faults().damage().is_some() => ServerError::Damaged(reason),
-        other => ServerError::Consensus(other),
+        ConsensusError::Raft(reason) if store.faults().damage().is_some() => MemberError::Damaged(reason),
+        other => MemberError::Consensus(other),
     }
 }
 
-fn map_bytes_max(config: &Config) -> u64 {
+fn map_bytes_max(config: &Settings) -> u64 {
     match u64::try_from(config.quota_backend_bytes) {
         Ok(quota) => quota.saturating_mul(MAP_QUOTAS).clamp(MAP_BYTES_MIN, MAP_BYTES_UNLIMITED),
         Err(_) => MAP_BYTES_UNLIMITED,
     }
 }
 
-fn store_options(config: &Config) -> StoreOptions {
+fn store_options(config: &Settings) -> StoreOptions {
     StoreOptions {
         commit_interval: config.backend_batch_interval,
         commit_ops_max: config.backend_batch_limit,
@@ -496,9 +497,10 @@ fn store_options(config: &Config) -> StoreOptions {
     }
 }
 
-fn hub_options(config: &Config) -> HubOptions {
+fn hub_options(config: &Settings) -> HubOptions {
     HubOptions {
         stream_bytes_max: WATCH_STREAM_BYTES_MAX,
+        borrowed_bytes_max: BORROWED_EVENTS_BYTES_MAX,
         progress_interval: config.watch_progress_notify_interval,
         catch_up_revisions_max: CATCH_UP_REVISIONS_MAX,
         catch_up_bytes_max: CATCH_UP_BYTES_MAX,

@@ -31,9 +31,12 @@ const MISSING_LOG_ADVICE: &str = "check --wal-dir, and that the volume of the lo
 
 /// An error of starting or stopping a member.
 #[derive(Debug, Error)]
-#[non_exhaustive]
-#[allow(missing_docs, reason = "the error texts describe the fields")]
-pub enum ServerError {
+#[error(transparent)]
+pub struct ServerError(#[from] pub(super) MemberError);
+
+/// The causes of a [`ServerError`].
+#[derive(Debug, Error)]
+pub(crate) enum MemberError {
     /// A listener could not be bound.
     #[error("cannot listen on {url}: {}", listen_advice(source, flag))]
     Listen { url: String, flag: &'static str, source: io::Error },
@@ -129,7 +132,7 @@ pub enum ServerError {
     LogOfEtcd { dir: PathBuf },
     /// The directory of the log cannot be used with this data dir.
     #[error(transparent)]
-    WalDir(WalDirError),
+    WalDir(Box<WalDirProblem>),
     /// The member would create or join a cluster, but its flags do not allow that.
     #[error("cannot create or join a cluster with the data dir {}: {}", data_dir.display(), reasons.join("; "))]
     FirstStart { data_dir: PathBuf, reasons: Vec<String> },
@@ -191,13 +194,8 @@ pub enum ServerError {
     Worker(String),
 }
 
-/// The reason why the directory of the log cannot be used with a data dir.
 #[derive(Debug, Error)]
-#[error(transparent)]
-pub struct WalDirError(Box<WalDirProblem>);
-
-#[derive(Debug, Error)]
-pub(super) enum WalDirProblem {
+pub(crate) enum WalDirProblem {
     #[error("cannot {action} the directory of the log, {}: {source}; check --wal-dir", wal_dir.display())]
     Io { wal_dir: PathBuf, action: &'static str, source: io::Error },
     #[error("--wal-dir {} is reserved for other files of the member: choose another directory", wal_dir.display())]
@@ -229,12 +227,12 @@ pub(super) enum WalDirProblem {
 }
 
 impl WalDirProblem {
-    pub(super) fn io(wal_dir: &Path, action: &'static str, source: io::Error) -> ServerError {
+    pub(super) fn io(wal_dir: &Path, action: &'static str, source: io::Error) -> MemberError {
         WalDirProblem::Io { wal_dir: wal_dir.to_owned(), action, source }.into_error()
     }
 
-    pub(super) fn into_error(self) -> ServerError {
-        ServerError::WalDir(WalDirError(Box::new(self)))
+    pub(super) fn into_error(self) -> MemberError {
+        MemberError::WalDir(Box::new(self))
     }
 }
 
@@ -249,7 +247,7 @@ impl WalDirProblem {
     shell::quote(new_data_dir),
     if *has_wal_dir { " and an empty --wal-dir" } else { "" }
 )]
-pub struct DamagedLog {
+pub(crate) struct DamagedLog {
     /// File, offset and kind of the damage.
     pub(super) damage: WalError,
     pub(super) db_path: PathBuf,
@@ -265,16 +263,16 @@ pub struct DamagedLog {
     pub(super) last_entry: Option<u64>,
 }
 
-impl ServerError {
+impl MemberError {
     /// Returns a description without advice if the data file or the log is damaged or unreadable.
     pub(super) fn damage(&self) -> Option<String> {
         match self {
-            ServerError::Bolt(error) if error.is_damage() => Some(error.to_string()),
-            ServerError::Damaged(what) => Some(format!("the data file is damaged: {what}")),
-            ServerError::LogMismatch { what, .. } => Some(format!("the log does not match the data file: {what}")),
-            ServerError::LogDamaged(log) => Some(log.damage.to_string()),
-            ServerError::Consensus(ConsensusError::Wal(error @ WalError::Damaged { .. })) => Some(error.to_string()),
-            ServerError::NeedsRepair { damage } => Some(damage.clone()),
+            MemberError::Bolt(error) if error.is_damage() => Some(error.to_string()),
+            MemberError::Damaged(what) => Some(format!("the data file is damaged: {what}")),
+            MemberError::LogMismatch { what, .. } => Some(format!("the log does not match the data file: {what}")),
+            MemberError::LogDamaged(log) => Some(log.damage.to_string()),
+            MemberError::Consensus(ConsensusError::Wal(error @ WalError::Damaged { .. })) => Some(error.to_string()),
+            MemberError::NeedsRepair { damage } => Some(damage.clone()),
             _ => self.may_pass().then(|| self.to_string()),
         }
     }
@@ -282,30 +280,30 @@ impl ServerError {
     /// Returns true if a file is only missing or unreadable.
     pub(super) fn may_pass(&self) -> bool {
         match self {
-            ServerError::Bolt(error) => error.is_unreadable(),
-            ServerError::Consensus(ConsensusError::Wal(error)) => error.is_unreadable(),
-            ServerError::LogDamaged(log) => matches!(log.damage, WalError::Missing { .. }),
+            MemberError::Bolt(error) => error.is_unreadable(),
+            MemberError::Consensus(ConsensusError::Wal(error)) => error.is_unreadable(),
+            MemberError::LogDamaged(log) => matches!(log.damage, WalError::Missing { .. }),
             _ => false,
         }
     }
 
-    pub(super) fn damaged_bucket(bucket: &[u8], what: impl Into<String>) -> ServerError {
-        ServerError::Damaged(format!("bucket {}: {}", String::from_utf8_lossy(bucket), what.into()))
+    pub(super) fn damaged_bucket(bucket: &[u8], what: impl Into<String>) -> MemberError {
+        MemberError::Damaged(format!("bucket {}: {}", String::from_utf8_lossy(bucket), what.into()))
     }
 }
 
-impl From<BoltError> for ServerError {
+impl From<BoltError> for MemberError {
     fn from(error: BoltError) -> Self {
-        ServerError::Bolt(Arc::new(error))
+        MemberError::Bolt(Arc::new(error))
     }
 }
 
-impl From<MvccError> for ServerError {
+impl From<MvccError> for MemberError {
     fn from(error: MvccError) -> Self {
         match error {
-            MvccError::Bolt(error) => ServerError::Bolt(error),
-            damage @ MvccError::DamagedRecord { .. } => ServerError::Damaged(damage.to_string()),
-            other => ServerError::Unusable(other.to_string()),
+            MvccError::Bolt(error) => MemberError::Bolt(error),
+            damage @ MvccError::DamagedRecord { .. } => MemberError::Damaged(damage.to_string()),
+            other => MemberError::Unusable(other.to_string()),
         }
     }
 }
@@ -355,7 +353,7 @@ mod tests {
 
     #[test]
     fn messages_contain_the_place_and_advice() {
-        let in_use = ServerError::Listen {
+        let in_use = MemberError::Listen {
             url: "http://127.0.0.1:2379".into(),
             flag: "--listen-client-urls",
             source: io::Error::from(io::ErrorKind::AddrInUse),
@@ -366,11 +364,11 @@ mod tests {
 
         let page =
             BoltError::DamagedPage { path: "d/member/snap/db".into(), page: 3, problem: "no such page type".into() };
-        let text = ServerError::from(page).to_string();
+        let text = MemberError::from(page).to_string();
         assert!(text.starts_with("d/member/snap/db: page 3: no such page type (at offset 12288 "), "{text}");
         assert!(text.ends_with("restore the data dir from a backup or a snapshot"), "{text}");
 
-        let apart = ServerError::LogMismatch {
+        let apart = MemberError::LogMismatch {
             wal_dir: "d/member/wal".into(),
             db_path: "d/member/snap/db".into(),
             what: "the log begins at entry 7".into(),
@@ -378,7 +376,7 @@ mod tests {
         let text = apart.to_string();
         assert!(text.starts_with("the log in d/member/wal does not match the data file d/member/snap/db: "), "{text}");
 
-        let held = ServerError::DataDirInUse { path: "d".into(), holder: Some(7) };
+        let held = MemberError::DataDirInUse { path: "d".into(), holder: Some(7) };
         assert!(held.to_string().starts_with("the data dir d is in use by another process (pid 7): stop"), "{held}");
     }
 }

@@ -10,9 +10,9 @@ use std::{
 use futures_util::future::BoxFuture;
 use tokio::runtime::Builder;
 
-use super::{error::ServerError, listen};
+use super::{error::MemberError, listen};
 use crate::{
-    api::{PeerServer, Serves},
+    api::{ClientRequests, PeerServer, Serves},
     apply::{Applier, ReplicatedState},
     background,
     clock::{Clock, SystemClock},
@@ -54,9 +54,9 @@ pub(super) trait Host: Debug + Send + Sync {
         members: Arc<Members>,
         settings: &Settings,
         metrics: &Metrics,
-    ) -> Result<PeerServer, ServerError>;
+    ) -> Result<PeerServer, MemberError>;
 
-    fn open_peer_port(&self, server: &PeerServer, config: &Settings) -> Result<(), ServerError>;
+    fn open_peer_port(&self, server: &PeerServer, config: &Settings) -> Result<(), MemberError>;
 
     fn start_raft(&self, parts: RaftParts) -> BoxFuture<'_, Result<Consensus, ConsensusError>>;
 
@@ -86,22 +86,23 @@ impl Host for RealHost {
         members: Arc<Members>,
         settings: &Settings,
         metrics: &Metrics,
-    ) -> Result<PeerServer, ServerError> {
-        PeerServer::with_policy(settings, &settings.tls.peers, members, metrics).map_err(ServerError::Peers)
+    ) -> Result<PeerServer, MemberError> {
+        PeerServer::start(settings, members, metrics).map_err(MemberError::Peers)
     }
 
-    fn open_peer_port(&self, server: &PeerServer, config: &Settings) -> Result<(), ServerError> {
+    fn open_peer_port(&self, server: &PeerServer, config: &Settings) -> Result<(), MemberError> {
         let listeners = listen::bind(&config.peers.listen_urls, "--listen-peer-urls", config)?;
-        let listeners = listeners.into_iter().map(|listener| listener.into_http(Serves::Everything).0);
+        let listeners =
+            listeners.into_iter().map(|listener| listener.into_http(Serves::Everything, ClientRequests::All).0);
         server
             .listen(listeners.map(|listener| (listener.socket, listener.protocols)).collect(), config)
-            .map_err(ServerError::Peers)
+            .map_err(MemberError::Peers)
     }
 
     fn start_raft(&self, parts: RaftParts) -> BoxFuture<'_, Result<Consensus, ConsensusError>> {
         let RaftParts { transport, options, state, applier, metrics } = parts;
         Box::pin(async move {
-            Consensus::start_with_peers(transport, options, Arc::clone(&self.0), state.store, applier, &metrics).await
+            Consensus::start(transport, options, Arc::clone(&self.0), state.store, applier, &metrics).await
         })
     }
 

@@ -13,23 +13,23 @@ use prost::Message as _;
 
 use crate::{
     bolt::{BoltError, Db, ReadTx},
-    config::{Config, InitialCluster},
+    config::{InitialCluster, Settings},
     consensus::{Identity, restored_voters},
     members::{self, FEATURE_LEVEL, Member, Members},
     mvcc::{BucketWrite, LogPosition, buckets, reset_log_position, stored_position, verify_small_buckets},
     proto::etcdserverpb::AlarmMember,
 };
 
-use super::error::ServerError;
+use super::error::MemberError;
 
 const CLUSTER_ID_KEY: &[u8] = b"revgateClusterID";
 
 /// Returns the stored members. Stores the initial members if the file is new. `in_log` is the identity in the log, or
 /// `None` before the first start.
-pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config) -> Result<Members, ServerError> {
+pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Settings) -> Result<Members, MemberError> {
     let read = db.read()?;
     let mut stored = Members::new(0, 0, Vec::new());
-    let damaged = |what| ServerError::damaged_bucket(buckets::MEMBERS, what);
+    let damaged = |what| MemberError::damaged_bucket(buckets::MEMBERS, what);
     stored.restore(&pairs(&read, buckets::MEMBERS)?).map_err(damaged)?;
     let stored_cluster_id = stored_cluster_id(&read)?;
     let configured = configured(config);
@@ -48,7 +48,7 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
         (None, [only]) => (only.id, stored_cluster_id.unwrap_or_else(|| members::cluster_id(&[only.id]))),
         (None, several) => {
             let local = several.iter().find(|member| member.name == config.name).map(|member| member.id);
-            local.zip(stored_cluster_id).ok_or(ServerError::SeveralMembers { count: several.len() })?
+            local.zip(stored_cluster_id).ok_or(MemberError::SeveralMembers { count: several.len() })?
         }
     };
     if config.initial_cluster.len() > 1 && cluster_id != configured.cluster_id() {
@@ -60,7 +60,7 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
         if urls(&stored) != urls(&configured) {
             // kubeadm lists only the members that have joined before this one.
             if in_log.is_none() && !is_seed && !urls(&configured).is_subset(&urls(&stored)) {
-                return Err(ServerError::OtherCluster);
+                return Err(MemberError::OtherCluster);
             }
             tracing::warn!("ignoring --initial-cluster: the data dir lists other members");
         }
@@ -68,7 +68,7 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
 
     let is_new = stored.list().is_empty();
     if is_new && cluster_id != configured.cluster_id() {
-        return Err(ServerError::OtherCluster);
+        return Err(MemberError::OtherCluster);
     }
     let all = Members::new(cluster_id, local_id, if is_new { configured.list() } else { Vec::new() });
     if !is_new {
@@ -76,7 +76,7 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
     }
     restore_cluster(&all, &read)?;
     if all.feature_level() > FEATURE_LEVEL {
-        return Err(ServerError::NewerCluster { level: all.feature_level() });
+        return Err(MemberError::NewerCluster { level: all.feature_level() });
     }
     let is_of_etcd = is_of_etcd(&read)?;
     all.set_opened_index(if is_of_etcd { LogPosition::RESTORED } else { stored_position(&read)? }.index);
@@ -88,7 +88,7 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
 }
 
 /// Returns the members in a data file that may be damaged, if they can be read and include this member.
-pub(super) fn stored(read: &ReadTx, config: &Config) -> Option<Members> {
+pub(super) fn stored(read: &ReadTx, config: &Settings) -> Option<Members> {
     verify_small_buckets(read).ok()?;
     let all = Members::new(0, 0, Vec::new());
     all.restore(&pairs(read, buckets::MEMBERS).ok()?).ok()?;
@@ -104,31 +104,31 @@ pub(super) fn member_count(read: &ReadTx) -> usize {
 
 /// Returns the member list of a member that has joined a cluster, and still waits for its first snapshot.
 /// The list has no voters. It contains the configured members, so that they can report if this member is removed.
-pub(super) fn joined(Identity { member_id, cluster_id }: Identity, config: &Config) -> Members {
+pub(super) fn joined(Identity { member_id, cluster_id }: Identity, config: &Settings) -> Members {
     let others = configured(config).list().into_iter().filter(|member| member.name != config.name);
     let all = others.chain([Member { id: member_id, ..Member::default() }]);
     Members::new(cluster_id, member_id, all.map(|member| Member { is_learner: true, ..member }).collect())
 }
 
 /// Returns the members of the cluster that the flags would create.
-pub(super) fn configured(config: &Config) -> Members {
+pub(super) fn configured(config: &Settings) -> Members {
     new_cluster(&config.name, &config.initial_cluster, &config.initial_cluster_token)
 }
 
 /// Returns true if the file contains data, but no member of revgate has used it.
-fn is_of_etcd(read: &ReadTx) -> Result<bool, ServerError> {
+fn is_of_etcd(read: &ReadTx) -> Result<bool, MemberError> {
     Ok(read.bucket(buckets::META)?.is_some() && stored_cluster_id(read)?.is_none())
 }
 
 /// Loads the replicated cluster state except the members: removed ids, the downgrade and the key of page tokens.
-fn restore_cluster(all: &Members, read: &ReadTx) -> Result<(), ServerError> {
-    let damaged = |bucket: &'static [u8]| move |what| ServerError::damaged_bucket(bucket, what);
+fn restore_cluster(all: &Members, read: &ReadTx) -> Result<(), MemberError> {
+    let damaged = |bucket: &'static [u8]| move |what| MemberError::damaged_bucket(bucket, what);
     all.restore_removed(&pairs(read, buckets::MEMBERS_REMOVED)?).map_err(damaged(buckets::MEMBERS_REMOVED))?;
     all.restore_cluster(&pairs(read, buckets::CLUSTER)?).map_err(damaged(buckets::CLUSTER))
 }
 
 /// Checks the records that [`load_or_create`] reads when a restored member starts.
-pub(super) fn check_records(db: &Db) -> Result<(), ServerError> {
+pub(super) fn check_records(db: &Db) -> Result<(), MemberError> {
     restore_cluster(&Members::new(0, 0, Vec::new()), &db.read()?)
 }
 
@@ -171,11 +171,11 @@ fn pairs(read: &ReadTx, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, BoltError>
 }
 
 /// Returns the id of the cluster, which every file that revgate has used contains.
-pub(super) fn stored_cluster_id(read: &ReadTx) -> Result<Option<u64>, ServerError> {
+pub(super) fn stored_cluster_id(read: &ReadTx) -> Result<Option<u64>, MemberError> {
     let Some(bucket) = read.bucket(buckets::CLUSTER)? else { return Ok(None) };
     let Some(value) = bucket.get(CLUSTER_ID_KEY)? else { return Ok(None) };
     let id = std::str::from_utf8(value).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
-    let damaged = || ServerError::damaged_bucket(buckets::CLUSTER, "the id of the cluster is not a number");
+    let damaged = || MemberError::damaged_bucket(buckets::CLUSTER, "the id of the cluster is not a number");
     id.map(Some).ok_or_else(damaged)
 }
 

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     data_dir, empty_store,
     engine::Engine,
-    error::ServerError,
+    error::MemberError,
     host::Host,
     layout::{DB_FILE, MEMBER_DIR, ROSTER_FILE},
     repair::{
@@ -76,7 +76,7 @@ impl Lifecycle {
     }
 
     /// Waits until an attempt is due.
-    pub(super) async fn prepare(&mut self) -> Result<(), ServerError> {
+    pub(super) async fn prepare(&mut self) -> Result<(), MemberError> {
         let is_restart_planned = mem::take(&mut self.site.memory.lock().is_restart_planned);
         self.awaits_volume |= is_restart_planned;
         self.switch_to_arrived_files().await?;
@@ -96,7 +96,7 @@ impl Lifecycle {
 
     /// Begins anew if another store has taken the place of the closed one, as when a volume is mounted late. Waits
     /// while that would hide writes that only the closed store has.
-    async fn switch_to_arrived_files(&mut self) -> Result<(), ServerError> {
+    async fn switch_to_arrived_files(&mut self) -> Result<(), MemberError> {
         let site = Arc::clone(&self.site);
         let Some(own) = site.memory.lock().closed.clone() else { return Ok(()) };
         let Some(arrived) = stored::other_than(&site, &own) else { return Ok(()) };
@@ -161,15 +161,15 @@ impl Lifecycle {
         }
     }
 
-    async fn reopen_or_replace(&mut self, closed: Closed) -> Result<(), ServerError> {
+    async fn reopen_or_replace(&mut self, closed: Closed) -> Result<(), MemberError> {
         let (config, id) = (&self.site.config, closed.roster.local_id);
         let original = closed.roster.local().filter(|local| !local.name.is_empty() && local.name != config.name);
         if let Some(original) = original.filter(|_| closed.roster.has_other_urls(config)) {
             let db_path = config.data_dir.join(MEMBER_DIR).join(DB_FILE);
-            return Err(ServerError::DamagedCopy { damage: closed.damage, original: original.name.clone(), db_path });
+            return Err(MemberError::DamagedCopy { damage: closed.damage, original: original.name.clone(), db_path });
         }
         if !config.integrity.repairs {
-            return Err(ServerError::NeedsRepair { damage: closed.damage });
+            return Err(MemberError::NeedsRepair { damage: closed.damage });
         }
         if closed.cause == Cause::Absence {
             if self.failing_since.is_none() {
@@ -204,7 +204,7 @@ impl Lifecycle {
         &mut self,
         client_urls: Vec<String>,
         metrics: &Metrics,
-    ) -> Result<Option<Engine>, ServerError> {
+    ) -> Result<Option<Engine>, MemberError> {
         let (begun, is_repairing) = (Instant::now(), self.used.repairing_from.is_some());
         metrics.repairing.set(is_repairing.into());
         let started = Engine::start(&self.site, &self.used, client_urls, metrics).await;
@@ -225,24 +225,24 @@ impl Lifecycle {
                 return Ok(Some(engine));
             }
             (Err(error), _) if self.site.memory.lock().is_restart_planned => tracing::warn!(%error, "starting again"),
-            (Err(error @ ServerError::WalDir(_)), _) if self.awaits_volume => {
+            (Err(error @ MemberError::WalDir(_)), _) if self.awaits_volume => {
                 tracing::warn!(%error, "waiting for a volume");
                 sleep(VOLUME_PAUSE).await;
             }
-            (Err(ServerError::Removed { .. }), Some(damage)) => self.fail(ServerError::NeedsRepair { damage })?,
-            (Err(ServerError::Removed { id }), None) => self.handle_removal(id)?,
-            (Err(ServerError::NoSnapshot { id }), _) => self.start_over(id)?,
+            (Err(MemberError::Removed { .. }), Some(damage)) => self.fail(MemberError::NeedsRepair { damage })?,
+            (Err(MemberError::Removed { id }), None) => self.handle_removal(id)?,
+            (Err(MemberError::NoSnapshot { id }), _) => self.start_over(id)?,
             (Err(error), _) => self.fail(error)?,
         }
         Ok(None)
     }
 
     /// Returns the error of a start, unless other members can repair its cause.
-    fn fail(&mut self, error: ServerError) -> Result<(), ServerError> {
+    fn fail(&mut self, error: MemberError) -> Result<(), MemberError> {
         let Some(damage) = error.damage().filter(|_| !self.used.peers.force_new_cluster) else { return Err(error) };
         let Some(roster) = self.roster().filter(Roster::has_other_voters) else { return Err(error) };
         let cause = if error.may_pass() { Cause::Absence } else { Cause::Damage };
-        if cause == Cause::Damage && !matches!(error, ServerError::NeedsRepair { .. }) {
+        if cause == Cause::Damage && !matches!(error, MemberError::NeedsRepair { .. }) {
             tracing::error!(what = damage, "found damage");
         }
         self.closed = Some(Closed { roster, damage, cause });
@@ -250,7 +250,7 @@ impl Lifecycle {
     }
 
     /// Prepares to ask the cluster if it still lists this member, with the id of a start without these files.
-    fn handle_removal(&mut self, id: u64) -> Result<(), ServerError> {
+    fn handle_removal(&mut self, id: u64) -> Result<(), MemberError> {
         let config = &self.used;
         let may_ask = config.integrity.repairs && config.repairing_from.is_none();
         let is_own =
@@ -267,12 +267,12 @@ impl Lifecycle {
     }
 
     /// Sets the files of a removed member aside if its flags ask for that. Otherwise returns the error.
-    fn rejoin(&mut self, id: u64) -> Result<(), ServerError> {
-        let (disk, config, removed) = (self.site.disk(), &self.site.config, ServerError::Removed { id });
+    fn rejoin(&mut self, id: u64) -> Result<(), MemberError> {
+        let (disk, config, removed) = (self.site.disk(), &self.site.config, MemberError::Removed { id });
         let (data_dir, may_rejoin) = (&config.data_dir, config.peers.rejoin && !self.was_member);
         if may_rejoin && !config.first_start_errors.is_empty() {
             let reasons = config.first_start_errors.iter().cloned().chain([removed.to_string()]).collect();
-            return Err(ServerError::FirstStart { data_dir: data_dir.clone(), reasons });
+            return Err(MemberError::FirstStart { data_dir: data_dir.clone(), reasons });
         }
         if !may_rejoin || config.initial_cluster.len() <= 1 {
             return Err(removed);
@@ -281,7 +281,7 @@ impl Lifecycle {
         if self.used.repairing_from.is_some() {
             plan::remove(&self.site)?;
         }
-        let failed = |source| ServerError::DataDir { path: data_dir.clone(), action: "rename `member` in", source };
+        let failed = |source| MemberError::DataDir { path: data_dir.clone(), action: "rename `member` in", source };
         let path = data_dir.join(kept::new_name(disk, data_dir, id).map_err(failed)?);
         kept::rename(disk, data_dir, &path).map_err(failed)?;
         tracing::warn!(former_data = %path.display(), "member was removed from the cluster, joining again");
@@ -291,15 +291,15 @@ impl Lifecycle {
     }
 
     /// Discards the id of a learner that has never had data or a vote. Its cluster may no longer exist.
-    fn start_over(&self, id: u64) -> Result<(), ServerError> {
-        let (disk, config, reason) = (self.site.disk(), &self.site.config, ServerError::NoSnapshot { id }.to_string());
+    fn start_over(&self, id: u64) -> Result<(), MemberError> {
+        let (disk, config, reason) = (self.site.disk(), &self.site.config, MemberError::NoSnapshot { id }.to_string());
         tracing::warn!("{reason}, asking the other members again");
         // A volume may have arrived in the meantime.
         if stored::past(&self.site).is_none_or(|found| found.applied != LogPosition::default()) {
             return Ok(());
         }
         let _lock = data_dir::lock_existing(disk, &config.data_dir)?;
-        let failed = |source| ServerError::DataDir { path: config.data_dir.clone(), action: "empty", source };
+        let failed = |source| MemberError::DataDir { path: config.data_dir.clone(), action: "empty", source };
         let path = config.data_dir.join(kept::new_name(disk, &config.data_dir, id).map_err(failed)?);
         kept::set_aside(disk, config, &path, &reason, true).map_err(failed)?;
         kept::delete(config, &path);
@@ -307,13 +307,13 @@ impl Lifecycle {
     }
 
     /// Closes an engine whose files are condemned.
-    pub(super) async fn close(&mut self, engine: Engine, threads: impl Sized) -> Result<(), ServerError> {
+    pub(super) async fn close(&mut self, engine: Engine, threads: impl Sized) -> Result<(), MemberError> {
         let (members, damage) = (Arc::clone(&engine.state.members), engine.consensus.failed().await);
         // Logs the failure, if no request has noticed it.
         engine.services.core.mode();
         engine.abandon(threads).await;
         let roster =
-            Roster::of(&members).or_else(|| self.roster()).ok_or(ServerError::Removed { id: members.local_id() })?;
+            Roster::of(&members).or_else(|| self.roster()).ok_or(MemberError::Removed { id: members.local_id() })?;
         self.closed = Some(Closed { roster, damage, cause: Cause::Damage });
         Ok(())
     }

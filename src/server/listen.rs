@@ -19,11 +19,11 @@ use std::{
 use rustix::net::{self, AddressFamily, SocketType, sockopt};
 
 use crate::{
-    api::{HttpListener, ListenSocket, Protocols, Serves},
-    config::{Config, ListenAddress, ListenUrl, Settings},
+    api::{ClientRequests, HttpListener, ListenSocket, Protocols, Serves},
+    config::{ListenAddress, ListenUrl, Settings},
 };
 
-use super::error::ServerError;
+use super::error::MemberError;
 
 /// Number of connections that can wait to be accepted, as for the sockets of the standard library.
 const BACKLOG: i32 = 128;
@@ -49,14 +49,14 @@ impl Drop for SocketFile {
 }
 
 /// Binds a listener for each address in `urls`. Errors name `flag`, the flag that configures the URLs.
-pub(super) fn bind(urls: &[ListenUrl], flag: &'static str, settings: &Settings) -> Result<Vec<Listener>, ServerError> {
+pub(super) fn bind(urls: &[ListenUrl], flag: &'static str, settings: &Settings) -> Result<Vec<Listener>, MemberError> {
     let mut listeners: Vec<Listener> = Vec::new();
     for url in urls {
         let gets_own_port = matches!(url.address, ListenAddress::Tcp(address) if address.port() == 0);
         let same = listeners.iter_mut().find(|listener| listener.urls[0].address == url.address);
         match same.filter(|_| !gets_own_port) {
             Some(listener) => listener.urls.push(url.clone()),
-            None => listeners.push(Listener::bind(url, settings).map_err(|source| ServerError::Listen {
+            None => listeners.push(Listener::bind(url, settings).map_err(|source| MemberError::Listen {
                 url: url.url.clone(),
                 flag,
                 source,
@@ -102,9 +102,9 @@ impl Listener {
 
     /// Returns the listener for the HTTP server, and the guard of its socket file. Keep the guard until the server has
     /// stopped.
-    pub(super) fn into_http(self, serves: Serves) -> (HttpListener, Option<SocketFile>) {
+    pub(super) fn into_http(self, serves: Serves, requests: ClientRequests) -> (HttpListener, Option<SocketFile>) {
         let protocols = self.protocols();
-        (HttpListener { socket: self.socket, protocols, serves }, self.file)
+        (HttpListener { socket: self.socket, protocols, serves, requests }, self.file)
     }
 }
 
@@ -125,9 +125,8 @@ fn bind_wildcard(url: &str, port: u16, settings: &Settings) -> io::Result<TcpLis
 
 /// Returns true if the settings give a port to an IPv6 address, which a socket for both versions would take away.
 fn has_ipv6_listener(settings: &Settings, port: u16) -> bool {
-    let Settings { config, listen_client_http_urls, .. } = settings;
-    let lists =
-        [&config.listen_client_urls, &config.listen_metrics_urls, &config.peers.listen_urls, listen_client_http_urls];
+    let Settings { listen_client_urls, listen_client_http_urls, listen_metrics_urls, peers, .. } = settings;
+    let lists = [listen_client_urls, listen_metrics_urls, &peers.listen_urls, listen_client_http_urls];
     let has_port = |url: &ListenUrl| matches!(url.address, ListenAddress::Tcp(SocketAddr::V6(v6)) if v6.port() == port);
     port != 0 && lists.into_iter().flatten().any(has_port)
 }
@@ -161,14 +160,14 @@ fn is_abandoned(path: &Path) -> bool {
 }
 
 /// Returns the URLs of all listeners, with the ports that the system chose.
-pub(super) fn urls(listeners: &[Listener]) -> Result<Vec<String>, ServerError> {
-    let urls = listeners.iter().map(Listener::urls).collect::<io::Result<Vec<_>>>().map_err(ServerError::Http)?;
+pub(super) fn urls(listeners: &[Listener]) -> Result<Vec<String>, MemberError> {
+    let urls = listeners.iter().map(Listener::urls).collect::<io::Result<Vec<_>>>().map_err(MemberError::Http)?;
     Ok(urls.concat())
 }
 
 /// Returns the URLs that the member advertises to clients: the configured ones, or else those of the listeners. A
 /// listener on all addresses is advertised as localhost, because the member does not know its own host name.
-pub(super) fn advertised_urls(config: &Config, listener_urls: &[String]) -> Vec<String> {
+pub(super) fn advertised_urls(config: &Settings, listener_urls: &[String]) -> Vec<String> {
     if !config.advertise_client_urls.is_empty() {
         return config.advertise_client_urls.clone();
     }
@@ -180,7 +179,7 @@ pub(super) fn advertised_urls(config: &Config, listener_urls: &[String]) -> Vec<
 mod tests {
     use super::*;
 
-    fn bind(urls: &[ListenUrl], flag: &'static str) -> Result<Vec<Listener>, ServerError> {
+    fn bind(urls: &[ListenUrl], flag: &'static str) -> Result<Vec<Listener>, MemberError> {
         super::bind(urls, flag, &Settings::from_flags(["--name=a"]).expect("settings"))
     }
 

@@ -22,7 +22,7 @@ mod open_store;
 mod ownership;
 pub(crate) mod panic_hook;
 mod peers;
-pub mod process;
+pub(crate) mod process;
 mod repair;
 mod roster;
 pub(crate) mod snapshot_hash;
@@ -45,7 +45,7 @@ use std::{
 
 use crate::{
     api::{HttpServer, Tracing},
-    config::{Config, Settings},
+    config::Settings,
     consensus::ConsensusError,
     disk::{Disk, RealDisk, UnsyncedDisk},
     member::WorkKind,
@@ -53,20 +53,17 @@ use crate::{
     service::start_blocking_threads,
 };
 
-pub use self::error::{DamagedLog, ServerError, WalDirError};
+pub use self::error::ServerError;
 use self::{
     client::Client,
     clients::ClientListeners,
     engine::{Engine, store_log_position},
+    error::MemberError,
     host::RealHost,
     lifecycle::Lifecycle,
     listen::SocketFile,
 };
 pub(crate) use self::{data_dir::has_data, ownership::has_own_data};
-
-// Names of an earlier release.
-#[doc(hidden)]
-pub use self::process::run;
 
 /// Time for which a member with damaged files waits for its clients before the repair.
 const REPAIR_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
@@ -106,22 +103,13 @@ pub struct Server {
 impl Server {
     /// Starts a member and returns when it is ready to serve. A start that fails or is canceled leaves only files
     /// behind, which the next start can use.
-    pub async fn start(config: Config) -> Result<Server, ServerError> {
-        Server::start_with(config.into()).await
-    }
-
-    /// Like [`Server::start`], with the settings that a [`Config`] cannot hold.
     pub async fn start_with(settings: Settings) -> Result<Server, ServerError> {
-        Server::start_with_on(Arc::new(RealDisk), settings).await
+        Ok(Server::start_on(Arc::new(RealDisk), settings).await?)
     }
 
     /// Starts a member on the given disk, which may inject failures.
-    pub async fn start_on(disk: Arc<dyn Disk>, config: Config) -> Result<Server, ServerError> {
-        Server::start_with_on(disk, config.into()).await
-    }
-
-    async fn start_with_on(mut disk: Arc<dyn Disk>, config: Settings) -> Result<Server, ServerError> {
-        config.check_peer_port().map_err(ServerError::OpenPeerPort)?;
+    async fn start_on(mut disk: Arc<dyn Disk>, config: Settings) -> Result<Server, MemberError> {
+        config.check_peer_port().map_err(MemberError::OpenPeerPort)?;
         if config.skips_syncs {
             tracing::warn!(
                 "--unsafe-no-fsync is set: a power failure can lose acknowledged writes, or the whole store"
@@ -133,8 +121,8 @@ impl Server {
 
     /// Starts a member. If its files are damaged and it belongs to a cluster, replaces them first. `is_first` is false
     /// for the start after a repair.
-    async fn start_in(mut lifecycle: Lifecycle, is_first: bool) -> Result<Server, ServerError> {
-        start_blocking_threads().map_err(|error| ServerError::Worker(format!("cannot start a thread: {error}")))?;
+    async fn start_in(mut lifecycle: Lifecycle, is_first: bool) -> Result<Server, MemberError> {
+        start_blocking_threads().map_err(|error| MemberError::Worker(format!("cannot start a thread: {error}")))?;
         let config = &lifecycle.site.config.clone();
         let (begun, listeners, metrics, tls, engine) = loop {
             Box::pin(lifecycle.prepare()).await?;
@@ -187,7 +175,7 @@ impl Server {
         Ok(Server { http, urls, metrics_urls, _socket_files: socket_files, engine, lifecycle })
     }
 
-    /// Waits until the cluster has a leader and this member has caught up with it. [`Server::start`] waits for that
+    /// Waits until the cluster has a leader and this member has caught up with it. [`Server::start_with`] waits for that
     /// only for a limited time. This call has no time limit: it waits for as long as the cluster lacks a quorum.
     ///
     /// # Errors
@@ -200,8 +188,8 @@ impl Server {
         };
         tokio::select! {
             biased;
-            reason = self.failure() => Err(ConsensusError::Raft(reason).into()),
-            () = self.removed() => Err(ServerError::Removed { id: self.engine.state.members.local_id() }),
+            reason = self.failure() => Err(MemberError::Consensus(ConsensusError::Raft(reason)).into()),
+            () = self.removed() => Err(MemberError::Removed { id: self.engine.state.members.local_id() }.into()),
             () = caught_up => Ok(()),
         }
     }
@@ -262,7 +250,8 @@ impl Server {
     /// then stopped.
     pub async fn repair(self) -> Result<Server, ServerError> {
         if !self.can_repair() {
-            return Err(ConsensusError::Raft("the member has no damage that other members can repair".into()).into());
+            let reason = "the member has no damage that other members can repair";
+            return Err(MemberError::Consensus(ConsensusError::Raft(reason.into())).into());
         }
         let Server { http, _socket_files: socket_files, engine, mut lifecycle, .. } = self;
         // Fails the waiting requests. The log may be unable to close cleanly.
@@ -270,7 +259,7 @@ impl Server {
         let threads = http.drain(REPAIR_DRAIN_TIMEOUT).await;
         drop(socket_files);
         lifecycle.close(engine, threads).await?;
-        Box::pin(Server::start_in(lifecycle, false)).await
+        Ok(Box::pin(Server::start_in(lifecycle, false)).await?)
     }
 
     /// Waits until this member is removed from its cluster. The caller must then stop the server.
@@ -286,10 +275,10 @@ impl Server {
         self.engine.consensus.retire().await;
         if self.engine.state.members.local_removal().initialized() {
             // Fails the waiting requests, because this member gets no more entries.
-            self.engine.consensus.shutdown().await?;
+            self.engine.consensus.shutdown().await.map_err(MemberError::from)?;
         }
         let (drain_timeout, begun) = (self.lifecycle.site.config.drain_timeout, Instant::now());
         let threads = self.http.drain(drain_timeout).await;
-        self.engine.stop_within(threads, drain_timeout.saturating_sub(begun.elapsed())).await
+        Ok(self.engine.stop_within(threads, drain_timeout.saturating_sub(begun.elapsed())).await?)
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::error::ServerError;
+use super::error::MemberError;
 use crate::member::{Core, WorkKind};
 
 /// Longest wait for the current users of the cluster. The member has already waited for a leader.
@@ -15,7 +15,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Fails if the store is known to be open, and `may_refuse` is true. Otherwise only warns.
-pub(super) async fn check(core: &Core, may_refuse: bool) -> Result<(), ServerError> {
+pub(super) async fn check(core: &Core, may_refuse: bool) -> Result<(), MemberError> {
     let settings = &core.settings;
     let Some(listener) = settings.listener_that_needs_login() else { return Ok(()) };
     let mut is_current = false;
@@ -32,7 +32,7 @@ pub(super) async fn check(core: &Core, may_refuse: bool) -> Result<(), ServerErr
     }
     let (url, advice) = (listener.url.clone(), settings.login_advice());
     if is_current && may_refuse {
-        return Err(ServerError::OpenStore { url, advice });
+        return Err(MemberError::OpenStore { url, advice });
     }
     tracing::warn!(url, advice, "refusing the clients of a listener until the cluster has authentication");
     Ok(())

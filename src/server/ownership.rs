@@ -6,7 +6,7 @@
 use std::{io, path::Path, sync::Arc};
 
 use super::{
-    error::ServerError,
+    error::MemberError,
     identity,
     layout::{DB_FILE, LOCK_FILE, MEMBER_DIR, SNAP_DIR, WAL_DIR},
     snapshot_hash,
@@ -38,9 +38,9 @@ pub(super) enum DataFile {
 
 impl DataFile {
     /// Reads the data file in a directory `member`.
-    pub(super) fn read(disk: &Arc<dyn Disk>, member_dir: &Path) -> Result<DataFile, ServerError> {
+    pub(super) fn read(disk: &Arc<dyn Disk>, member_dir: &Path) -> Result<DataFile, MemberError> {
         let path = member_dir.join(DB_FILE);
-        let failed = |source| ServerError::from(BoltError::Io { path: path.clone(), action: "reading", source });
+        let failed = |source| MemberError::from(BoltError::Io { path: path.clone(), action: "reading", source });
         if !disk.exists(&path).map_err(failed)? {
             return Ok(DataFile::Absent);
         }
@@ -65,7 +65,7 @@ impl DataFile {
         Ok(if is_snapshot { DataFile::Snapshot } else { DataFile::OfEtcd })
     }
 
-    fn of_revgate(tx: &ReadTx, cluster_id: u64) -> Result<DataFile, ServerError> {
+    fn of_revgate(tx: &ReadTx, cluster_id: u64) -> Result<DataFile, MemberError> {
         Ok(match mvcc::stored_position(tx)? {
             position if position == LogPosition::default() => DataFile::New,
             LogPosition::RESTORED => DataFile::Restored,

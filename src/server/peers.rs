@@ -5,11 +5,11 @@ use std::{path::Path, sync::Arc, task::Poll, time::Duration};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{bootstrap, error::ServerError, host::Host, identity, roster::Roster, tls};
+use super::{bootstrap, error::MemberError, host::Host, identity, roster::Roster, tls};
 use crate::{
     api::PeerServer,
     apply::ReplicatedState,
-    config::{Config, FirstStart, ListenUrl, Settings},
+    config::{FirstStart, ListenUrl, Settings},
     consensus::{Consensus, ConsensusError},
     error::ApiError,
     features::repair::Past,
@@ -49,7 +49,7 @@ impl PeerPort {
         state: &mut ReplicatedState,
         config: &Settings,
         metrics: &Metrics,
-    ) -> Result<PeerPort, ServerError> {
+    ) -> Result<PeerPort, MemberError> {
         tls::create_for_peers(config)?;
         let disk = host.disk();
         let lists_others = config.initial_cluster.len() > 1;
@@ -79,7 +79,7 @@ impl PeerPort {
         members: &Arc<Members>,
         config: &Settings,
         metrics: &Metrics,
-    ) -> Result<PeerPort, ServerError> {
+    ) -> Result<PeerPort, MemberError> {
         let server = Arc::new(host.start_peers(Arc::clone(members), config, metrics)?);
         if members.voters() != [members.local_id()].into() {
             host.open_peer_port(&server, config)?;
@@ -106,7 +106,7 @@ async fn open_when_needed(host: Arc<dyn Host>, server: Arc<PeerServer>, members:
 }
 
 /// Waits until this member has caught up with the cluster, and publishes its name and its URLs.
-pub(super) async fn announce(cluster: ClusterService, config: Config, client_urls: Vec<String>) {
+pub(super) async fn announce(cluster: ClusterService, config: Settings, client_urls: Vec<String>) {
     let peer_urls = config.initial_cluster.get(&config.name).filter(|_| config.peers.has_advertised_urls);
     // After a move to https, a flag that still says http must not undo `member update`.
     let listens_with_tls = config.peers.listen_urls.iter().all(ListenUrl::is_tls);
@@ -132,7 +132,7 @@ pub(super) async fn catch_up(
     announcing: &mut AbortOnDropHandle<()>,
     consensus: &Consensus,
     members: &Members,
-    config: &Config,
+    config: &Settings,
 ) {
     let mut limit = CATCH_UP_ELECTION_TIMEOUTS * config.election_timeout;
     while timeout(limit, &mut *announcing).await.is_err() {
@@ -152,7 +152,7 @@ pub(super) async fn catch_up(
 }
 
 /// Resolves if a member has joined a cluster that sends nothing, while its flags also allow it to create one.
-pub(super) async fn orphaned(consensus: &Consensus, members: &Members, config: &Config) {
+pub(super) async fn orphaned(consensus: &Consensus, members: &Members, config: &Settings) {
     let limit = ORPHAN_ELECTION_TIMEOUTS * config.election_timeout;
     sleep(limit).await;
     let may_create = config.peers.first_start == FirstStart::CreateOrJoin && config.initial_cluster.len() > 1;
@@ -177,7 +177,7 @@ pub(super) async fn poll_until(condition: impl Fn() -> bool) {
 
 /// Looks for a removal that the usual calls cannot report, while a member with `--rejoin` has no leader: its cluster
 /// may have other addresses now, or another past.
-pub(super) async fn find_removal(services: Services, config: Config) {
+pub(super) async fn find_removal(services: Services, config: Settings) {
     let (core, repair, members) = (&services.core, &services.features.repair, &services.core.members);
     let (own_urls, listed): (Vec<_>, Vec<_>) =
         config.initial_cluster.iter().partition(|(name, _)| **name == config.name);

@@ -14,11 +14,11 @@ use tokio::{
 };
 
 use crate::{
-    config::{Config, Settings, Transport},
+    config::{Settings, Transport},
     shell,
 };
 
-use super::{Server, ServerError, systemd};
+use super::{MemberError, Server, ServerError, systemd};
 
 /// Exit code of a member that failed to start or stopped after a fatal error.
 const EXIT_FAILED: u8 = 1;
@@ -27,12 +27,7 @@ const EXIT_SIGINT: u8 = 130;
 const EXIT_SIGTERM: u8 = 143;
 
 /// Runs a member until a signal or a fatal error. Returns the exit code of the process.
-pub fn run(config: Config) -> ExitCode {
-    run_with(config.into())
-}
-
-/// Like [`run`], with the settings that a [`Config`] cannot hold.
-pub(crate) fn run_with(settings: Settings) -> ExitCode {
+pub(crate) fn run(settings: Settings) -> ExitCode {
     raise_file_limit();
     let runtime = match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -69,7 +64,7 @@ async fn serve(config: Settings) -> u8 {
         let server = tokio::select! {
             started = starting => match started {
                 Ok(server) => server,
-                Err(ServerError::Removed { .. }) if !is_first => {
+                Err(ServerError(MemberError::Removed { .. })) if !is_first => {
                     tracing::warn!("member was removed from the cluster, stopping");
                     return 0;
                 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    error::{DamagedLog, ServerError, WalDirProblem},
+    error::{DamagedLog, MemberError, WalDirProblem},
     layout::{self, DB_FILE, MEMBER_DIR, SNAP_DIR, WAL_DIR},
     ownership::{self, DataFile},
     roster::Roster,
@@ -76,7 +76,7 @@ struct Found<'a> {
 }
 
 /// Returns the place of the log, or the reason why the member must not start.
-pub(super) fn check(disk: &Arc<dyn Disk>, config: &Settings) -> Result<LogPlace, ServerError> {
+pub(super) fn check(disk: &Arc<dyn Disk>, config: &Settings) -> Result<LogPlace, MemberError> {
     let (data_dir, member_dir) = (&*config.data_dir, config.data_dir.join(MEMBER_DIR));
     let outside = match separate_wal_dir(data_dir, config.wal_dir.as_deref())? {
         Some(dir) => Some((dir, Log::read(&**disk, dir)?)),
@@ -95,20 +95,20 @@ pub(super) fn check(disk: &Arc<dyn Disk>, config: &Settings) -> Result<LogPlace,
     let place = found.log_place()?;
     let errors = &config.first_start_errors;
     if !errors.is_empty() && found.is_first_start(&place) {
-        return Err(ServerError::FirstStart { data_dir: data_dir.to_owned(), reasons: errors.clone() });
+        return Err(MemberError::FirstStart { data_dir: data_dir.to_owned(), reasons: errors.clone() });
     }
     Ok(place)
 }
 
 /// Takes the advice to restore from the error of a forced start if other members may have newer data.
-pub(super) fn without_restore(error: ServerError, disk: &Arc<dyn Disk>, config: &Settings) -> ServerError {
+pub(super) fn without_restore(error: MemberError, disk: &Arc<dyn Disk>, config: &Settings) -> MemberError {
     let has_peers = || Roster::find(disk, config).is_some_and(|roster| roster.has_other_voters());
     let damage = error.damage().filter(|_| config.peers.force_new_cluster && has_peers());
-    damage.map_or(error, |damage| ServerError::DamagedSurvivor { damage })
+    damage.map_or(error, |damage| MemberError::DamagedSurvivor { damage })
 }
 
 /// Returns the value of `--wal-dir`, unless it names the usual place of the log.
-pub(super) fn separate_wal_dir<'a>(data_dir: &Path, flag: Option<&'a Path>) -> Result<Option<&'a Path>, ServerError> {
+pub(super) fn separate_wal_dir<'a>(data_dir: &Path, flag: Option<&'a Path>) -> Result<Option<&'a Path>, MemberError> {
     let Some(dir) = flag.filter(|dir| !dir.as_os_str().is_empty()) else { return Ok(None) };
     let (resolved, member_dir) = (layout::resolve(dir), data_dir.join(MEMBER_DIR));
     if resolved == layout::resolve(&member_dir) || resolved == layout::resolve(&member_dir.join(SNAP_DIR)) {
@@ -117,12 +117,12 @@ pub(super) fn separate_wal_dir<'a>(data_dir: &Path, flag: Option<&'a Path>) -> R
     Ok((resolved != layout::resolve(&member_dir.join(WAL_DIR))).then_some(dir))
 }
 
-fn read_failed(data_dir: &Path) -> impl Fn(io::Error) -> ServerError {
-    move |source| ServerError::DataDir { path: data_dir.to_owned(), action: "read", source }
+fn read_failed(data_dir: &Path) -> impl Fn(io::Error) -> MemberError {
+    move |source| MemberError::DataDir { path: data_dir.to_owned(), action: "read", source }
 }
 
 impl Found<'_> {
-    fn refuse_etcd(&self, disk: &Arc<dyn Disk>, config: &Settings) -> Result<(), ServerError> {
+    fn refuse_etcd(&self, disk: &Arc<dyn Disk>, config: &Settings) -> Result<(), MemberError> {
         let etcd_outside = self.outside.filter(|(_, log)| *log == Log::OfEtcd).map(|(dir, _)| dir);
         let has_own_log = self.inside == Log::OfRevgate || matches!(self.outside, Some((_, Log::OfRevgate)));
         let has_snapshots =
@@ -143,26 +143,26 @@ impl Found<'_> {
         };
         let path = self.data_dir.to_owned();
         if is_etcd_data && let Some(evidence) = ownership::sign_of_other_members(disk, config) {
-            return Err(ServerError::DataDirOfEtcdCluster { path, evidence });
+            return Err(MemberError::DataDirOfEtcdCluster { path, evidence });
         }
         match etcd_outside {
             Some(dir) if is_etcd_data && self.inside != Log::OfEtcd => {
                 Err(WalDirProblem::BothOfEtcd { data_dir: path, wal_dir: dir.to_owned() }.into_error())
             }
-            _ if is_etcd_data => Err(ServerError::DataDirOfEtcd { path }),
-            _ if self.inside == Log::OfEtcd => Err(ServerError::LogOfEtcd { dir: self.member_dir.join(WAL_DIR) }),
-            Some(dir) if self.inside == Log::Absent => Err(ServerError::LogOfEtcd { dir: dir.to_owned() }),
+            _ if is_etcd_data => Err(MemberError::DataDirOfEtcd { path }),
+            _ if self.inside == Log::OfEtcd => Err(MemberError::LogOfEtcd { dir: self.member_dir.join(WAL_DIR) }),
+            Some(dir) if self.inside == Log::Absent => Err(MemberError::LogOfEtcd { dir: dir.to_owned() }),
             _ => Ok(()),
         }
     }
 
     /// Fails if a new store would be created among the files of another one, because a flag names the wrong level.
-    fn refuse_part_of_a_store(&self) -> Result<(), ServerError> {
+    fn refuse_part_of_a_store(&self) -> Result<(), MemberError> {
         if self.data_file != DataFile::Absent {
             return Ok(());
         }
         if etcd_log::exists(self.disk, self.data_dir).map_err(ConsensusError::Wal)? {
-            return Err(ServerError::LogOfEtcd { dir: self.data_dir.to_owned() });
+            return Err(MemberError::LogOfEtcd { dir: self.data_dir.to_owned() });
         }
         let beside = layout::resolve(self.data_dir).ends_with(SNAP_DIR).then(|| self.data_dir.with_file_name(DB_FILE));
         let in_wal_dir = self.outside.map(|(dir, _)| dir.join(MEMBER_DIR).join(DB_FILE));
@@ -174,13 +174,13 @@ impl Found<'_> {
                     file.display()
                 );
                 let path = self.data_dir.to_owned();
-                return Err(ServerError::DataDir { path, action: "use", source: io::Error::other(problem) });
+                return Err(MemberError::DataDir { path, action: "use", source: io::Error::other(problem) });
             }
         }
         Ok(())
     }
 
-    fn log_place(&self) -> Result<LogPlace, ServerError> {
+    fn log_place(&self) -> Result<LogPlace, MemberError> {
         if self.inside == Log::OfRevgate {
             // Another member may have this directory as its `--wal-dir`.
             let dir = self.member_dir.join(WAL_DIR);
@@ -217,7 +217,7 @@ impl Found<'_> {
         Ok(LogPlace::Outside { dir: dir.to_owned(), link })
     }
 
-    fn owner(&self, wal_dir: &Path) -> Result<Option<Link>, ServerError> {
+    fn owner(&self, wal_dir: &Path) -> Result<Option<Link>, MemberError> {
         Link::to_data(self.disk, wal_dir).map_err(|source| WalDirProblem::io(wal_dir, "read", source))
     }
 
@@ -226,18 +226,18 @@ impl Found<'_> {
     }
 
     /// Returns true if a log without a link may continue the data file. Opening the log compares their positions.
-    fn could_own(&self, wal_dir: &Path) -> Result<bool, ServerError> {
+    fn could_own(&self, wal_dir: &Path) -> Result<bool, MemberError> {
         let DataFile::Used { cluster_id, .. } = self.data_file else { return Ok(false) };
         Ok(Identity::read(self.disk, wal_dir)?.is_none_or(|identity| identity.cluster_id == cluster_id))
     }
 
-    fn other_owner(&self, wal_dir: &Path, owner: Option<Link>) -> ServerError {
+    fn other_owner(&self, wal_dir: &Path, owner: Option<Link>) -> MemberError {
         let (data_dir, wal_dir) = (self.data_dir.to_owned(), wal_dir.to_owned());
         WalDirProblem::OtherOwner { data_dir, wal_dir, owner: owner.map(|link| link.path) }.into_error()
     }
 
     /// Fails if the member had a log before, because a new log in `wal_dir` would lose writes and votes.
-    fn refuse_missing_log(&self, wal_dir: &Path) -> Result<(), ServerError> {
+    fn refuse_missing_log(&self, wal_dir: &Path) -> Result<(), MemberError> {
         let is_used = matches!(self.data_file, DataFile::Used { .. });
         if let Some(Link { path, id }) = self.link.as_ref().filter(|link| link.path != layout::resolve(wal_dir)) {
             let has_log = Wal::exists(self.disk, path).map_err(ConsensusError::Wal)?
@@ -248,7 +248,7 @@ impl Found<'_> {
             }
         }
         let DataFile::Used { position, revision, .. } = self.data_file else { return Ok(()) };
-        Err(ServerError::LogDamaged(Box::new(DamagedLog {
+        Err(MemberError::LogDamaged(Box::new(DamagedLog {
             damage: WalError::Missing { dir: wal_dir.to_owned() },
             db_path: self.member_dir.join(DB_FILE),
             new_data_dir: layout::restored_dir(self.data_dir),

@@ -13,7 +13,7 @@ use crate::{
     mvcc::{IndexFile, Store, StoreOptions, buckets},
 };
 
-use super::error::ServerError;
+use super::error::MemberError;
 
 /// State loaded from the data file.
 pub(super) struct StoredState {
@@ -31,9 +31,9 @@ impl StoredState {
         auth: AuthStore,
         options: StoreOptions,
         metrics: &Metrics,
-    ) -> Result<StoredState, ServerError> {
-        let (store, restored) = Store::open_with_index(db, index, options, metrics)?;
-        let damaged = |bucket: &'static [u8]| move |what| ServerError::damaged_bucket(bucket, what);
+    ) -> Result<StoredState, MemberError> {
+        let (store, restored) = Store::open(db, index, options, metrics)?;
+        let damaged = |bucket: &'static [u8]| move |what| MemberError::damaged_bucket(bucket, what);
         let pairs = |bucket| store.bucket_pairs(bucket);
         let leases = StoredLeases::read(|visit| store.visit_pairs(buckets::LEASE, visit))?;
         lessor.replace(leases.map_err(damaged(buckets::LEASE))?, || restored.lease_attachments);

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use super::error::ServerError;
+use super::error::MemberError;
 use crate::{
     auth::{JwtTokens, SimpleTokens, Tokens},
     client::tls::pem::read_pem_key,
@@ -10,7 +10,7 @@ use crate::{
     config::AuthTokens,
 };
 
-pub(super) fn token_provider(config: &AuthTokens, clock: Arc<dyn Clock>) -> Result<Tokens, ServerError> {
+pub(super) fn token_provider(config: &AuthTokens, clock: Arc<dyn Clock>) -> Result<Tokens, MemberError> {
     let jwt = match config {
         AuthTokens::Simple { ttl } => return Ok(Tokens::Simple(SimpleTokens::new(clock, *ttl))),
         AuthTokens::Jwt(jwt) => jwt,
@@ -23,11 +23,11 @@ pub(super) fn token_provider(config: &AuthTokens, clock: Arc<dyn Clock>) -> Resu
         } else {
             read_pem_key(path).map_err(|error| error.to_string())
         };
-        key.map_err(ServerError::AuthTokens)
+        key.map_err(MemberError::AuthTokens)
     };
     let public_key = jwt.public_key.as_deref().map(read).transpose()?;
     let private_key = jwt.private_key.as_deref().map(read).transpose()?;
     JwtTokens::new(clock, &jwt.sign_method, public_key.as_deref(), private_key.as_deref(), jwt.ttl)
         .map(|tokens| Tokens::Jwt(Box::new(tokens)))
-        .map_err(ServerError::AuthTokens)
+        .map_err(MemberError::AuthTokens)
 }

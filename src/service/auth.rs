@@ -41,7 +41,7 @@ const TOKEN_ATTEMPTS_MAX: usize = 16;
 
 /// The service for users, roles and tokens. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct AuthService {
+pub(crate) struct AuthService {
     core: Core,
     passwords: Passwords,
     issuer_keys: Option<IssuerKeys>,
@@ -55,7 +55,7 @@ impl AuthService {
     }
 
     /// Enables authentication.
-    pub async fn enable(
+    pub(crate) async fn enable(
         &self,
         caller: &Caller,
         request: pb::AuthEnableRequest,
@@ -65,7 +65,7 @@ impl AuthService {
     }
 
     /// Disables authentication.
-    pub async fn disable(
+    pub(crate) async fn disable(
         &self,
         caller: &Caller,
         request: pb::AuthDisableRequest,
@@ -75,7 +75,7 @@ impl AuthService {
     }
 
     /// Returns the status of authentication. Needs no permission, but a token in the request must be valid, as in etcd.
-    pub async fn status(
+    pub(crate) async fn status(
         &self,
         caller: &Caller,
         _request: pb::AuthStatusRequest,
@@ -86,12 +86,12 @@ impl AuthService {
     }
 
     /// Returns the lifetime of a token, which starts again at each use, or `None` if tokens expire at a fixed time.
-    pub fn token_ttl(&self) -> Option<Duration> {
+    pub(crate) fn token_ttl(&self) -> Option<Duration> {
         self.core.admit(WorkKind::Identify).ok()?.auth.token_ttl()
     }
 
     /// Returns true if the token of the caller is valid.
-    pub fn is_known(&self, caller: &Caller) -> bool {
+    pub(crate) fn is_known(&self, caller: &Caller) -> bool {
         self.core.identify(caller).is_ok()
     }
 
@@ -111,7 +111,7 @@ impl AuthService {
     }
 
     /// Returns true if another member may have issued the token, and this member cannot check it yet.
-    pub fn needs_lookup(&self, token: &str) -> bool {
+    pub(crate) fn needs_lookup(&self, token: &str) -> bool {
         let is_ahead = auth::token_index(token).is_some_and(|index| index > self.core.consensus.status().applied);
         is_ahead
             || self.core.admit(WorkKind::Identify).and_then(|state| state.auth.identify(Some(token), None)).is_err()
@@ -119,7 +119,7 @@ impl AuthService {
 
     /// Waits until this member has applied all logins. If the token is still unknown, for example after a restart, asks
     /// the other members for it. If that fails, the token stays invalid. A member that lags asks after 200 ms.
-    pub async fn look_up(&self, token: &str) {
+    pub(crate) async fn look_up(&self, token: &str) {
         let Ok(state) = self.core.admit(WorkKind::Identify) else { return };
         if self.core.consensus.status().leader == 0 {
             return;
@@ -160,7 +160,7 @@ impl AuthService {
 
     /// Issues a token for a user name and a password. Clears the password from memory after the check. The transport
     /// must clear the copies that it made while reading the request.
-    pub async fn authenticate(
+    pub(crate) async fn authenticate(
         &self,
         _caller: &Caller,
         mut request: pb::AuthenticateRequest,
@@ -236,7 +236,7 @@ impl AuthService {
     }
 
     /// Adds a user and hashes its password. A hash in the request is ignored, as in etcd.
-    pub async fn user_add(
+    pub(crate) async fn user_add(
         &self,
         caller: &Caller,
         mut request: pb::AuthUserAddRequest,
@@ -253,7 +253,7 @@ impl AuthService {
     }
 
     /// Returns the roles of a user. Every user may query its own roles.
-    pub async fn user_get(
+    pub(crate) async fn user_get(
         &self,
         caller: &Caller,
         request: pb::AuthUserGetRequest,
@@ -271,7 +271,7 @@ impl AuthService {
     }
 
     /// Returns the names of all users.
-    pub async fn user_list(
+    pub(crate) async fn user_list(
         &self,
         caller: &Caller,
         _request: pb::AuthUserListRequest,
@@ -281,7 +281,7 @@ impl AuthService {
     }
 
     /// Removes a user.
-    pub async fn user_delete(
+    pub(crate) async fn user_delete(
         &self,
         caller: &Caller,
         request: pb::AuthUserDeleteRequest,
@@ -291,7 +291,7 @@ impl AuthService {
     }
 
     /// Sets a user's password.
-    pub async fn user_change_password(
+    pub(crate) async fn user_change_password(
         &self,
         caller: &Caller,
         mut request: pb::AuthUserChangePasswordRequest,
@@ -304,7 +304,7 @@ impl AuthService {
     }
 
     /// Grants a role to a user.
-    pub async fn user_grant_role(
+    pub(crate) async fn user_grant_role(
         &self,
         caller: &Caller,
         request: pb::AuthUserGrantRoleRequest,
@@ -314,7 +314,7 @@ impl AuthService {
     }
 
     /// Revokes a role from a user.
-    pub async fn user_revoke_role(
+    pub(crate) async fn user_revoke_role(
         &self,
         caller: &Caller,
         request: pb::AuthUserRevokeRoleRequest,
@@ -324,7 +324,7 @@ impl AuthService {
     }
 
     /// Adds a role.
-    pub async fn role_add(
+    pub(crate) async fn role_add(
         &self,
         caller: &Caller,
         request: pb::AuthRoleAddRequest,
@@ -335,7 +335,7 @@ impl AuthService {
     }
 
     /// Returns the permissions of a role. Every user may query the roles that it has.
-    pub async fn role_get(
+    pub(crate) async fn role_get(
         &self,
         caller: &Caller,
         request: pb::AuthRoleGetRequest,
@@ -345,7 +345,7 @@ impl AuthService {
     }
 
     /// Returns the names of all roles.
-    pub async fn role_list(
+    pub(crate) async fn role_list(
         &self,
         caller: &Caller,
         _request: pb::AuthRoleListRequest,
@@ -355,7 +355,7 @@ impl AuthService {
     }
 
     /// Removes a role.
-    pub async fn role_delete(
+    pub(crate) async fn role_delete(
         &self,
         caller: &Caller,
         request: pb::AuthRoleDeleteRequest,
@@ -365,7 +365,7 @@ impl AuthService {
     }
 
     /// Grants a permission to a role.
-    pub async fn role_grant_permission(
+    pub(crate) async fn role_grant_permission(
         &self,
         caller: &Caller,
         request: pb::AuthRoleGrantPermissionRequest,
@@ -376,7 +376,7 @@ impl AuthService {
     }
 
     /// Revokes a permission from a role.
-    pub async fn role_revoke_permission(
+    pub(crate) async fn role_revoke_permission(
         &self,
         caller: &Caller,
         request: pb::AuthRoleRevokePermissionRequest,

@@ -21,7 +21,7 @@ use crate::{
 
 /// The service for cluster membership. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ClusterService {
+pub(crate) struct ClusterService {
     pub(super) core: Core,
     pub(super) membership: Membership,
 }
@@ -29,7 +29,7 @@ pub struct ClusterService {
 impl ClusterService {
     /// Returns all members, ordered by ID. Reads the local state without a read index, unless the client asks for a
     /// linearizable response.
-    pub async fn member_list(
+    pub(crate) async fn member_list(
         &self,
         caller: &Caller,
         request: pb::MemberListRequest,
@@ -45,7 +45,7 @@ impl ClusterService {
 
     /// Adds a member as a learner. The member becomes a voter once it has caught up, unless the request asks for a
     /// learner.
-    pub async fn member_add(
+    pub(crate) async fn member_add(
         &self,
         caller: &Caller,
         request: pb::MemberAddRequest,
@@ -61,7 +61,7 @@ impl ClusterService {
     }
 
     /// Changes the peer URLs of a member.
-    pub async fn member_update(
+    pub(crate) async fn member_update(
         &self,
         caller: &Caller,
         mut request: pb::MemberUpdateRequest,
@@ -78,7 +78,7 @@ impl ClusterService {
     }
 
     /// Removes a member permanently.
-    pub async fn member_remove(
+    pub(crate) async fn member_remove(
         &self,
         caller: &Caller,
         request: pb::MemberRemoveRequest,
@@ -89,7 +89,7 @@ impl ClusterService {
     }
 
     /// Promotes a learner to a voter. The learner must have caught up.
-    pub async fn member_promote(
+    pub(crate) async fn member_promote(
         &self,
         caller: &Caller,
         request: pb::MemberPromoteRequest,
@@ -102,7 +102,7 @@ impl ClusterService {
     /// Waits until this member has caught up, and publishes its name and its client URLs if they have changed.
     ///
     /// The only member of a cluster also publishes `peer_urls`, so that members that are added later can reach it.
-    pub async fn publish(
+    pub(crate) async fn publish(
         &self,
         name: &str,
         client_urls: &[String],

@@ -51,16 +51,16 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Check {
+pub(crate) struct Check {
     /// Name of the check in requests and responses.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// Reason of the failure; `None` if the check has passed.
-    pub failure: Option<String>,
+    pub(crate) failure: Option<String>,
 }
 
 /// The service for health probes. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct HealthService {
+pub(crate) struct HealthService {
     core: Core,
     reads: Arc<Semaphore>,
     /// Last status that the gRPC health service determined.
@@ -79,7 +79,7 @@ impl HealthService {
     ///
     /// # Errors
     /// The reason why the member is not healthy: "ALARM NOSPACE", "DISK FULL", "RAFT NO LEADER" or "RANGE ERROR:…".
-    pub async fn health(&self, excluded: &[String], serializable: bool) -> Result<(), String> {
+    pub(crate) async fn health(&self, excluded: &[String], serializable: bool) -> Result<(), String> {
         let Some(reason) = self.unhealthy_reason(excluded, serializable).await else {
             self.core.metrics.health_success.inc();
             return Ok(());
@@ -112,14 +112,14 @@ impl HealthService {
     }
 
     /// Runs the check for `/livez`: `serializable_read`.
-    pub async fn live_checks(&self, excluded: &[String]) -> Vec<Check> {
+    pub(crate) async fn live_checks(&self, excluded: &[String]) -> Vec<Check> {
         // A restart would not help a member whose mode refuses reads.
         self.checks(&[SERIALIZABLE_READ], excluded, WorkKind::Verify).await
     }
 
     /// Runs the checks for `/readyz`: `data_corruption`, `serializable_read`, `linearizable_read` and `non_learner`.
     /// The result contains `disk_space` only if it fails or if `shows_all` is set.
-    pub async fn ready_checks(&self, excluded: &[String], shows_all: bool) -> Vec<Check> {
+    pub(crate) async fn ready_checks(&self, excluded: &[String], shows_all: bool) -> Vec<Check> {
         let names = [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER, DISK_SPACE];
         let mut checks = self.checks(&names, excluded, WorkKind::StaleRead).await;
         checks.retain(|check| check.name != DISK_SPACE || check.failure.is_some() || shows_all);
@@ -127,7 +127,7 @@ impl HealthService {
     }
 
     /// Returns the status of a service. As in etcd, no RPC of the health service requires a user.
-    pub async fn check(&self, _: &Caller, request: HealthCheckRequest) -> Result<HealthCheckResponse, ApiError> {
+    pub(crate) async fn check(&self, _: &Caller, request: HealthCheckRequest) -> Result<HealthCheckResponse, ApiError> {
         if request.service != WHOLE_MEMBER {
             return Err(ApiError::UnknownService);
         }
@@ -135,13 +135,13 @@ impl HealthService {
     }
 
     /// Returns the status of every service.
-    pub async fn list(&self, _: &Caller, _: HealthListRequest) -> Result<HealthListResponse, ApiError> {
+    pub(crate) async fn list(&self, _: &Caller, _: HealthListRequest) -> Result<HealthListResponse, ApiError> {
         let statuses = [(WHOLE_MEMBER.to_owned(), response(self.status().await))].into();
         Ok(HealthListResponse { statuses })
     }
 
     /// Returns the status of a service, and then each change of it.
-    pub async fn watch(
+    pub(crate) async fn watch(
         &self,
         _: &Caller,
         request: HealthCheckRequest,

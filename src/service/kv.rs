@@ -26,7 +26,7 @@ use self::{
 };
 use crate::{
     apply::{self, Applied, validate},
-    config::Config,
+    config::Settings,
     error::{ApiError, Code},
     member::{
         Caller, ClientKey, Core, FairSemaphore, UnaryResponse, WorkKind, read_error, run_blocking, wrong_outcome,
@@ -74,22 +74,22 @@ pub(crate) struct NameFilter {
 /// A range read in progress. The transport sends the header first, then the pairs from the cursor, then `more` and
 /// `count`.
 #[derive(Debug)]
-pub struct RangeRead {
+pub(crate) struct RangeRead {
     /// Complete header. Its revision is the current revision of the store, not the requested one.
-    pub header: pb::ResponseHeader,
+    pub(crate) header: pb::ResponseHeader,
     /// Cursor over the pairs.
-    pub cursor: RangeCursor,
+    pub(crate) cursor: RangeCursor,
     /// Encoder for the token of the next page, if the request is paginated.
-    pub page_tokens: Option<PageTokenEncoder>,
+    pub(crate) page_tokens: Option<PageTokenEncoder>,
     /// True if reading the pairs takes long. They must then be read on a separate thread.
-    pub is_long: bool,
+    pub(crate) is_long: bool,
     /// Timer of the read. Reading the pairs adds to its duration.
-    pub timer: RangeTimer,
+    pub(crate) timer: RangeTimer,
 }
 
 /// The service for keys. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct KvService {
+pub(crate) struct KvService {
     pub(super) core: Core,
     pub(super) txn_ops_max: usize,
     /// Maximum size of a request, and therefore of a value, in bytes.
@@ -100,7 +100,7 @@ pub struct KvService {
 }
 
 impl KvService {
-    pub(super) fn new(core: Core, config: &Config) -> KvService {
+    pub(super) fn new(core: Core, config: &Settings) -> KvService {
         KvService {
             core,
             txn_ops_max: config.txn_ops_max,
@@ -118,23 +118,13 @@ impl KvService {
     }
 
     /// Starts a range read. The caller reads the pairs from the returned cursor.
-    pub async fn range(&self, caller: &Caller, request: &pb::RangeRequest) -> Result<RangeRead, ApiError> {
+    pub(crate) async fn range(&self, caller: &Caller, request: &pb::RangeRequest) -> Result<RangeRead, ApiError> {
         self.open_range(caller, request, NameFilter::default(), Count::Exact).await
     }
 
     /// Returns up to `versions_max` stored versions of a key, newest first. Stops after `bytes_max` bytes of values.
-    pub async fn history(
-        &self,
-        caller: &Caller,
-        key: Bytes,
-        versions_max: usize,
-        bytes_max: usize,
-    ) -> Result<KeyHistory, ApiError> {
-        self.history_before(caller, key, i64::MAX, versions_max, bytes_max).await
-    }
-
-    /// Returns the part of [`KvService::history`] that is older than a revision.
-    pub(crate) async fn history_before(
+    /// Only versions below the revision `before` count.
+    pub(crate) async fn history(
         &self,
         caller: &Caller,
         key: Bytes,
@@ -145,21 +135,11 @@ impl KvService {
         // Checks the permissions, and waits until the latest writes are applied.
         self.range(caller, &pb::RangeRequest { key: key.clone(), ..Default::default() }).await?;
         let store = self.core.admit(WorkKind::StaleRead)?.store.clone();
-        let read = move || store.history_before(&key, before, versions_max, bytes_max).map_err(read_error);
+        let read = move || store.history(&key, before, versions_max, bytes_max).map_err(read_error);
         self.read(caller.client_key, versions_max as u64 > SHORT_READ_KEYS_MAX, read).await
     }
 
-    /// Starts a range read that returns only the keys whose names contain a text.
-    pub async fn range_with_names(
-        &self,
-        caller: &Caller,
-        request: &pb::RangeRequest,
-        name_contains: Bytes,
-    ) -> Result<RangeRead, ApiError> {
-        self.open_range(caller, request, NameFilter { contains: name_contains, selection: None }, Count::Exact).await
-    }
-
-    /// Like [`KvService::range_with_names`], but takes a selection, and can omit the count.
+    /// Like [`KvService::range`], but filters the keys by their names, and can omit the count.
     pub(crate) async fn open_range(
         &self,
         caller: &Caller,
@@ -254,17 +234,17 @@ impl KvService {
     }
 
     /// Returns the maximum number of operations in a txn.
-    pub fn txn_ops_max(&self) -> usize {
+    pub(crate) fn txn_ops_max(&self) -> usize {
         self.txn_ops_max
     }
 
     /// Returns the current revision of the store.
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.core.figures().revision()
     }
 
     /// Returns the revision of the last compaction; 0 if there was none.
-    pub fn compact_revision(&self) -> i64 {
+    pub(crate) fn compact_revision(&self) -> i64 {
         self.core.figures().compact_revision().max(0)
     }
 
@@ -275,12 +255,12 @@ impl KvService {
 
     /// Returns true if the key was created at this revision. Does not check permissions, so call this only after a put
     /// of the caller: a client that may write a key can also find out with another put if the key exists.
-    pub fn was_created(&self, key: &[u8], revision: i64) -> bool {
+    pub(crate) fn was_created(&self, key: &[u8], revision: i64) -> bool {
         self.core.figures().was_created(key, revision)
     }
 
     /// Puts a key.
-    pub async fn put(
+    pub(crate) async fn put(
         &self,
         caller: &Caller,
         request: pb::PutRequest,
@@ -296,7 +276,7 @@ impl KvService {
     ///
     /// All keys are deleted at one revision. Only a cluster below feature level 3 deletes very many keys in steps. A
     /// request that asks for very many deleted pairs is refused.
-    pub async fn delete_range(
+    pub(crate) async fn delete_range(
         &self,
         caller: &Caller,
         request: pb::DeleteRangeRequest,
@@ -320,7 +300,7 @@ impl KvService {
 
     /// Executes a txn. Only the outermost header is completed. The headers of nested responses contain only the
     /// revision, or are empty.
-    pub async fn txn(
+    pub(crate) async fn txn(
         &self,
         caller: &Caller,
         request: pb::TxnRequest,
@@ -380,7 +360,7 @@ impl KvService {
 
     /// Compacts the history. A `physical` request gets its response after the old revisions are deleted from the
     /// backend file.
-    pub async fn compact(
+    pub(crate) async fn compact(
         &self,
         caller: &Caller,
         request: pb::CompactionRequest,

@@ -24,7 +24,7 @@ const GRANT_ATTEMPTS_MAX: usize = 16;
 
 /// The service for leases. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct LeaseService {
+pub(crate) struct LeaseService {
     pub(super) core: Core,
 }
 
@@ -37,7 +37,7 @@ impl LeaseService {
     }
 
     /// Grants a lease. Generates an ID if the request contains none.
-    pub async fn grant(
+    pub(crate) async fn grant(
         &self,
         caller: &Caller,
         mut request: pb::LeaseGrantRequest,
@@ -71,7 +71,7 @@ impl LeaseService {
     }
 
     /// Revokes a lease and deletes its keys.
-    pub async fn revoke(
+    pub(crate) async fn revoke(
         &self,
         caller: &Caller,
         request: pb::LeaseRevokeRequest,
@@ -97,7 +97,7 @@ impl LeaseService {
     }
 
     /// Renews a lease. The response for an unknown or expired lease is a TTL of 0, not an error.
-    pub async fn keep_alive(
+    pub(crate) async fn keep_alive(
         &self,
         caller: &Caller,
         request: pb::LeaseKeepAliveRequest,
@@ -107,7 +107,7 @@ impl LeaseService {
     }
 
     /// Returns the remaining TTL of a lease, or -1 for an unknown or expired lease.
-    pub async fn time_to_live(
+    pub(crate) async fn time_to_live(
         &self,
         caller: &Caller,
         request: pb::LeaseTimeToLiveRequest,
@@ -153,7 +153,7 @@ impl LeaseService {
     }
 
     /// Returns all leases. Fails if the caller may not read all keys of these leases, as in etcd.
-    pub async fn leases(
+    pub(crate) async fn leases(
         &self,
         caller: &Caller,
         _request: pb::LeaseLeasesRequest,

@@ -23,7 +23,7 @@ use crate::{
 
 /// The service for locks. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct LockService {
+pub(crate) struct LockService {
     pub(super) waiters: Waiters,
 }
 
@@ -33,7 +33,7 @@ impl LockService {
     /// # Errors
     /// [`ApiError::LeaseNotFound`] if the lease does not exist, [`ApiError::LockSessionExpired`] if it expires during
     /// the wait.
-    pub async fn lock(&self, caller: &Caller, request: LockRequest) -> Result<LockResponse, ApiError> {
+    pub(crate) async fn lock(&self, caller: &Caller, request: LockRequest) -> Result<LockResponse, ApiError> {
         let (waiters, caller) = (self.waiters.clone(), caller.clone());
         let lock = async move |disconnected| {
             let waiter = waiters.enqueue(&caller, &request.name, request.lease, Bytes::new()).await?;
@@ -46,7 +46,7 @@ impl LockService {
 
     /// Releases a lock, or leaves its queue. Does nothing if the key does not exist. Unlike etcd, refuses to delete a
     /// key that belongs to no lock.
-    pub async fn unlock(&self, caller: &Caller, request: UnlockRequest) -> Result<UnlockResponse, ApiError> {
+    pub(crate) async fn unlock(&self, caller: &Caller, request: UnlockRequest) -> Result<UnlockResponse, ApiError> {
         let read = RangeRequest { key: request.key.clone(), ..Default::default() };
         if let (_, Some(kv)) = self.waiters.first(caller, read).await? {
             let name = LockKey::parse(&kv.key).map(|key| key.lock).unwrap_or_default();

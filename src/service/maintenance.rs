@@ -23,7 +23,7 @@ use crate::{
 
 /// The etcd version that this member reports. Clients use it to decide which features they may use. The differential
 /// tests compare this member with the same version, which is set in `tests/etcd/go.mod`.
-pub const SERVER_VERSION: &str = "3.7.3";
+pub(crate) const SERVER_VERSION: &str = "3.7.3";
 /// The lowest version among the members. As in etcd, it has no patch level.
 const CLUSTER_VERSION: ClusterVersion = ClusterVersion { major: 3, minor: 7 };
 
@@ -32,18 +32,18 @@ const NO_DOWNGRADE: &str = "etcdserver: revgate cannot downgrade to another vers
 
 /// Versions that `/version` returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Versions {
+pub(crate) struct Versions {
     /// etcd version that this member is compatible with.
-    pub server: String,
+    pub(crate) server: String,
     /// Lowest version among the members of the cluster.
-    pub cluster: String,
+    pub(crate) cluster: String,
     /// Version of the storage format.
-    pub storage: String,
+    pub(crate) storage: String,
 }
 
 /// The service for operators. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct MaintenanceService {
+pub(crate) struct MaintenanceService {
     core: Core,
     /// Permit for hashes over the store. Only one is computed at a time, because it takes long and uses a whole CPU
     /// core.
@@ -56,7 +56,11 @@ impl MaintenanceService {
     }
 
     /// Returns the status of this member, from local state only.
-    pub async fn status(&self, caller: &Caller, _request: pb::StatusRequest) -> Result<pb::StatusResponse, ApiError> {
+    pub(crate) async fn status(
+        &self,
+        caller: &Caller,
+        _request: pb::StatusRequest,
+    ) -> Result<pb::StatusResponse, ApiError> {
         self.core.require_user(caller)?;
         let (members, alarms, consensus) = (&self.core.members, &self.core.alarms, &self.core.consensus);
         let raft = consensus.status();
@@ -90,7 +94,11 @@ impl MaintenanceService {
     }
 
     /// Lists, raises or disarms alarms. All three go through the log, as in etcd.
-    pub async fn alarm(&self, caller: &Caller, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, ApiError> {
+    pub(crate) async fn alarm(
+        &self,
+        caller: &Caller,
+        request: pb::AlarmRequest,
+    ) -> Result<pb::AlarmResponse, ApiError> {
         let applied = self.core.propose(caller, Request::Alarm(request)).await?.response;
         let Applied::Alarm(mut response) = applied else { return Err(wrong_outcome("alarm")) };
         self.core.complete(&mut response.header);
@@ -98,7 +106,7 @@ impl MaintenanceService {
     }
 
     /// Defragments the backend file, which returns its unused space to the file system.
-    pub async fn defragment(
+    pub(crate) async fn defragment(
         &self,
         caller: &Caller,
         _request: pb::DefragmentRequest,
@@ -112,7 +120,7 @@ impl MaintenanceService {
     }
 
     /// Returns a hash of the contents of the backend file.
-    pub async fn hash(&self, caller: &Caller, _request: pb::HashRequest) -> Result<pb::HashResponse, ApiError> {
+    pub(crate) async fn hash(&self, caller: &Caller, _request: pb::HashRequest) -> Result<pb::HashResponse, ApiError> {
         self.core.require_admin(caller)?;
         self.core.flush().await?;
         let hash = self.hash_store(Store::hash_file).await?;
@@ -121,7 +129,11 @@ impl MaintenanceService {
 
     /// Returns a hash of the key history up to a revision. It can be compared between members, and between revgate and
     /// etcd.
-    pub async fn hash_kv(&self, caller: &Caller, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, ApiError> {
+    pub(crate) async fn hash_kv(
+        &self,
+        caller: &Caller,
+        request: pb::HashKvRequest,
+    ) -> Result<pb::HashKvResponse, ApiError> {
         self.core.require_admin(caller)?;
         let KeysHash { hash, compact_revision, revision, store_revision } =
             self.hash_store(move |store| store.hash_keys(request.revision)).await?;
@@ -131,7 +143,7 @@ impl MaintenanceService {
 
     /// Returns a copy of the backend file. It contains all writes acknowledged before the call, unless this member
     /// has no leader: operators must be able to save the data of a cluster that has lost its quorum.
-    pub async fn snapshot(
+    pub(crate) async fn snapshot(
         &self,
         caller: &Caller,
         _request: pb::SnapshotRequest,
@@ -147,7 +159,7 @@ impl MaintenanceService {
     }
 
     /// Transfers the leadership to another voter. Only the leader accepts this request.
-    pub async fn move_leader(
+    pub(crate) async fn move_leader(
         &self,
         caller: &Caller,
         request: pb::MoveLeaderRequest,
@@ -168,7 +180,7 @@ impl MaintenanceService {
     }
 
     /// Refuses a downgrade to another version of etcd, or cancels one that an earlier release has recorded.
-    pub async fn downgrade(
+    pub(crate) async fn downgrade(
         &self,
         caller: &Caller,
         request: pb::DowngradeRequest,
@@ -202,12 +214,12 @@ impl MaintenanceService {
     }
 
     /// Returns the version of the cluster, without the patch level.
-    pub fn cluster_version(&self) -> String {
+    pub(crate) fn cluster_version(&self) -> String {
         CLUSTER_VERSION.to_string()
     }
 
     /// Returns the versions of this member.
-    pub fn versions(&self) -> Versions {
+    pub(crate) fn versions(&self) -> Versions {
         Versions {
             server: SERVER_VERSION.into(),
             cluster: format!("{CLUSTER_VERSION}.0"),

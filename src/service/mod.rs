@@ -17,13 +17,13 @@ mod maintenance;
 pub(crate) mod tests;
 mod watch;
 
-pub use self::{
+pub(crate) use self::{
     auth::AuthService,
     cluster::{ClusterService, peer::PeerService},
     health::{
         Check, HealthService,
-        diagnosis::{Finding, Severity, diagnose, verdict},
-        pipeline::{Indexes, MemberSummary, PipelineReport, PipelineService, StorageUsage},
+        diagnosis::{Severity, diagnose},
+        pipeline::{PipelineReport, StorageUsage},
     },
     kv::{KvService, RangeRead, page_token::PageTokenEncoder},
     lease::LeaseService,
@@ -32,7 +32,7 @@ pub use self::{
         election::ElectionService,
         simple_lock::{HeldLock, HoldRequest},
     },
-    maintenance::{MaintenanceService, SERVER_VERSION, Versions},
+    maintenance::{MaintenanceService, SERVER_VERSION},
     watch::{WatchOutput, WatchService, WatchSession},
 };
 pub(crate) use self::{
@@ -48,11 +48,11 @@ pub(crate) use self::{
     },
     watch::Refusal as WatchRefusal,
 };
-pub use crate::{
+pub(crate) use crate::{
     input::{format_bytes, format_duration},
     member::{
         Caller, ClientKey, FairPermit, FairSemaphore, ResponseStream, UnaryResponse, check_thread, read_error,
-        run_blocking, spawn_on_pool as spawn_blocking, start_blocking_threads,
+        run_blocking, start_blocking_threads,
     },
 };
 
@@ -72,18 +72,11 @@ use self::{
 };
 use crate::{
     apply::ReplicatedState,
-    config::{Config, Settings},
+    config::Settings,
     consensus::Consensus,
     features::{Features, follow::Link},
     member::{Core, expiry, nospace_alarm},
     metrics::Metrics,
-};
-
-// Names of an earlier release.
-#[doc(hidden)]
-pub use self::{
-    BackgroundTasks as Tasks, PageTokenEncoder as NextPage, RangeRead as RangeAnswer, StorageUsage as Room,
-    format_bytes as size, format_duration as short,
 };
 
 /// If the client of a stream requires a leader, the stream ends after this many election timeouts without one.
@@ -91,29 +84,27 @@ const LEADERLESS_ELECTION_TIMEOUTS_MAX: u32 = 3;
 
 /// All services of one member. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Services {
+pub(crate) struct Services {
     /// Range, put, delete, txn, compaction.
-    pub kv: KvService,
+    pub(crate) kv: KvService,
     /// Watch streams.
-    pub watch: WatchService,
+    pub(crate) watch: WatchService,
     /// Leases.
-    pub lease: LeaseService,
+    pub(crate) lease: LeaseService,
     /// Locks.
-    pub lock: LockService,
+    pub(crate) lock: LockService,
     /// Elections.
-    pub election: ElectionService,
+    pub(crate) election: ElectionService,
     /// Cluster membership.
-    pub cluster: ClusterService,
+    pub(crate) cluster: ClusterService,
     /// Status, alarms, versions.
-    pub maintenance: MaintenanceService,
+    pub(crate) maintenance: MaintenanceService,
     /// Users, roles, tokens.
-    pub auth: AuthService,
+    pub(crate) auth: AuthService,
     /// Health checks for `/health`, `/livez`, `/readyz` and gRPC's health service.
-    pub health: HealthService,
-    /// Reports on the progress of writes, and on what delays them.
-    pub pipeline: PipelineService,
+    pub(crate) health: HealthService,
     /// Requests of other members.
-    pub peer: PeerService,
+    pub(crate) peer: PeerService,
     /// Reports on the whole cluster.
     pub(crate) status: status::StatusService,
     pub(crate) features: Features,
@@ -122,12 +113,7 @@ pub struct Services {
 
 impl Services {
     /// Creates the services of a member. The layers below must be running.
-    pub fn new(config: &Config, state: ReplicatedState, consensus: Consensus, metrics: &Metrics) -> Services {
-        Services::with_settings(&config.clone().into(), state, consensus, None, metrics)
-    }
-
-    /// Like [`Services::new`], with the settings that a [`Config`] cannot hold.
-    pub(crate) fn with_settings(
+    pub(crate) fn new(
         config: &Settings,
         state: ReplicatedState,
         consensus: Consensus,
@@ -172,7 +158,6 @@ impl Services {
             maintenance: MaintenanceService::new(core.clone()),
             auth,
             health: HealthService::new(core.clone()),
-            pipeline: PipelineService { core: core.clone() },
             status,
             features,
             core,
@@ -190,26 +175,26 @@ impl Services {
     }
 
     /// Returns true if the cluster has had other members since this member started.
-    pub fn has_peers(&self) -> bool {
+    pub(crate) fn has_peers(&self) -> bool {
         self.core.members.has_peers()
     }
 
     /// Returns true if this member knows a leader, and reaches the etcd that it follows.
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         self.core.leader() != 0
     }
 }
 
 /// The running background tasks of the services. Dropping this stops them without waiting.
 #[derive(Debug)]
-pub struct BackgroundTasks {
+pub(crate) struct BackgroundTasks {
     tasks: JoinSet<()>,
     waiting_requests: TaskTracker,
 }
 
 impl BackgroundTasks {
     /// Starts all background tasks. Must be called inside a Tokio runtime.
-    pub fn start(config: &Config, services: &Services) -> BackgroundTasks {
+    pub(crate) fn start(config: &Settings, services: &Services) -> BackgroundTasks {
         let (core, mut tasks) = (&services.core, JoinSet::new());
         tasks.spawn(core.clone().publish_modes().boxed());
         tasks.spawn(core.clone().compare_clocks().boxed());
@@ -228,7 +213,7 @@ impl BackgroundTasks {
     /// Stops all background tasks. First waits until clients that disconnected while waiting for a lock or an election
     /// are removed from the queues. This takes one or two proposals, and at most the request timeout. Commands that the
     /// tasks have already proposed may still be committed.
-    pub async fn stop(mut self) {
+    pub(crate) async fn stop(mut self) {
         self.waiting_requests.close();
         self.waiting_requests.wait().await;
         self.tasks.shutdown().await;

@@ -14,7 +14,7 @@ use std::{
     net::SocketAddr,
     sync::Arc,
     task::{Context, Poll, Waker, ready},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -44,7 +44,7 @@ const WAITING_RESPONSES_MAX: usize = 512;
 
 /// The service for watch streams. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct WatchService {
+pub(crate) struct WatchService {
     pub(super) core: Core,
     pub(super) response_bytes_max: usize,
     /// If the client of a stream requires a leader, the stream ends after this time without one.
@@ -77,7 +77,7 @@ impl WatchService {
 
     /// Opens a stream for one client. Dropping it cancels all its watches. With `requires_leader`, the stream ends
     /// after some time without a leader. `peer` is the address of the client and appears in reports.
-    pub fn open(&self, caller: Caller, requires_leader: bool, peer: Option<SocketAddr>) -> WatchSession {
+    pub(crate) fn open(&self, caller: Caller, requires_leader: bool, peer: Option<SocketAddr>) -> WatchSession {
         let leaderless = requires_leader.then(|| self.leader_lost().boxed());
         WatchSession {
             permitted: PermittedWatches::default(),
@@ -120,7 +120,7 @@ impl WatchService {
 
     /// Returns a report on the streams of this member. It lists at most `streams_max` streams, those with the largest
     /// lag. Only operators and users with the role `root` may call this.
-    pub async fn report(&self, caller: &Caller, streams_max: usize) -> Result<HubReport, ApiError> {
+    pub(crate) async fn report(&self, caller: &Caller, streams_max: usize) -> Result<HubReport, ApiError> {
         self.core.require_observer(caller)?;
         Ok(self.core.hide_users(caller, self.core.hub_report(streams_max).await?))
     }
@@ -139,7 +139,7 @@ pub(crate) enum Refusal {
 
 /// A response to the client, with a complete header.
 #[derive(Debug)]
-pub enum WatchOutput {
+pub(crate) enum WatchOutput {
     /// A response without events.
     Control(WatchResponse),
     /// A response with events. The events may be shared with other streams. A large response is already split if the
@@ -154,13 +154,11 @@ pub enum WatchOutput {
         fragment: bool,
         /// The events, in order.
         events: Arc<EventBatch>,
-        /// Time at which the oldest event was applied; `None` if the events were read from history.
-        applied_at: Option<Instant>,
     },
 }
 
 /// A watch stream of one client.
-pub struct WatchSession {
+pub(crate) struct WatchSession {
     core: Core,
     /// Credentials that are used for all watches of the stream.
     caller: Caller,
@@ -184,13 +182,13 @@ impl WatchSession {
     /// Returns true if the transport may pass more requests to [`WatchSession::handle`]. Each request adds a response
     /// to the queue, even if the client reads none, so the transport must check this to limit the queue. Returns false
     /// only while too many responses wait for the client, and after a call of [`WatchSession::finish`].
-    pub fn takes_requests(&self) -> bool {
+    pub(crate) fn takes_requests(&self) -> bool {
         !self.finishing && self.waiting.len() + self.stream.pending_deliveries() < WAITING_RESPONSES_MAX
     }
 
     /// Handles a request of the client. Unknown and empty requests are ignored, as in etcd. If a watch cannot be
     /// created, the response has both `created` and `canceled` set, and the `watch_id` -1.
-    pub fn handle(&mut self, request: pb::WatchRequest) {
+    pub(crate) fn handle(&mut self, request: pb::WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 if let Err(refusal) = self.create(watch_spec(create), None, None) {
@@ -237,7 +235,7 @@ impl WatchSession {
         }
         let (core, stream, route, range) = (&self.core, &self.stream, self.route, spec.range.clone());
         let create = || {
-            stream.create_with(spec, selection.clone(), reserved).map_err(|refusal| {
+            stream.create_watch(spec, selection.clone(), reserved).map_err(|refusal| {
                 if refusal == CreateError::MemberFull {
                     record_refusal(core, route, &stream.client(), &range);
                 }
@@ -264,25 +262,19 @@ impl WatchSession {
 
     /// Ends the session once it has delivered all events that are in the store at the time of this call. Call this
     /// after the last write was acknowledged.
-    pub fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         self.finishing = true;
         self.stream.finish();
     }
 
     /// Returns true after a call of [`WatchSession::finish`].
-    pub fn is_finishing(&self) -> bool {
+    pub(crate) fn is_finishing(&self) -> bool {
         self.finishing
     }
 
     /// Returns the reason why the member ended the stream. A shutdown is not a failure and returns `None`.
-    pub fn failure(&self) -> Option<ApiError> {
+    pub(crate) fn failure(&self) -> Option<ApiError> {
         self.failure.clone()
-    }
-
-    /// Returns the size of the next response, in bytes; 0 if none is ready, or if it is a remaining piece of a split
-    /// response.
-    pub fn next_bytes(&self) -> usize {
-        self.peek().0
     }
 
     /// Returns [`next_bytes`](Self::next_bytes), and false if the next response was read from history.
@@ -297,7 +289,7 @@ impl WatchSession {
 
     /// Polls for the next response. Returns `None` when the member shuts down, or when it has ended the stream for the
     /// reason in [`WatchSession::failure`].
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchOutput>> {
+    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchOutput>> {
         self.poll_delivery(context).map(|delivery| Some(self.output(delivery?)))
     }
 
@@ -363,13 +355,8 @@ impl WatchSession {
         Some(delivery)
     }
 
-    /// Returns the next response if one is ready, so that a transport can combine several responses in one write. It
-    /// registers no waker: after `None`, call [`WatchSession::poll_next`] to wait.
-    pub fn try_next(&mut self) -> Option<WatchOutput> {
-        self.try_delivery().map(|delivery| self.output(delivery))
-    }
-
-    /// Like [`try_next`](Self::try_next), without etcd's messages.
+    /// Returns the next delivery if one is ready, so that a transport can combine several in one write. It registers no
+    /// waker: after `None`, call [`WatchSession::poll_delivery`] to wait.
     pub(crate) fn try_delivery(&mut self) -> Option<Delivery> {
         match self.poll_delivery(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(delivery) => delivery,
@@ -398,11 +385,11 @@ impl WatchSession {
 
     /// Converts a delivery of [`poll_delivery`](Self::poll_delivery) to etcd's response.
     pub(crate) fn output(&self, delivery: Delivery) -> WatchOutput {
-        let Delivery::Events { watch_id, revision, events, fragment, applied_at, .. } = delivery else {
+        let Delivery::Events { watch_id, revision, events, fragment, .. } = delivery else {
             let (revision, response) = control_response(delivery);
             return WatchOutput::Control(WatchResponse { header: Some(self.core.header(revision)), ..response });
         };
-        WatchOutput::Events { header: self.core.header(revision), watch_id, fragment, events, applied_at }
+        WatchOutput::Events { header: self.core.header(revision), watch_id, fragment, events }
     }
 }
 

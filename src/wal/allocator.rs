@@ -479,20 +479,19 @@ mod tests {
     use crate::{
         disk::sim::{Call, ENOSPC, Failure, Fault, Op, SimDisk, scratch},
         metrics::Metrics,
-        wal::Reserve,
     };
 
     /// Size of four pieces of zeros.
     const SEGMENT_BYTES: u64 = 1 << 20;
 
-    fn allocator(disk: &SimDisk, dir: &TempDir) -> (SegmentAllocator, Reserve) {
+    fn allocator(disk: &SimDisk, dir: &TempDir) -> (SegmentAllocator, Arc<SpaceAccount>) {
         let space = SpaceAccount::new(&Metrics::new());
         let queue = Arc::new(AppendQueue::new(1 << 20));
         let disk = Arc::new(disk.clone());
         (
             SegmentAllocator::start(disk, dir.path(), (0..SEGMENT_BYTES, SEGMENT_BYTES), queue, Arc::clone(&space))
                 .unwrap(),
-            Reserve(space),
+            space,
         )
     }
 
@@ -572,20 +571,20 @@ mod tests {
     fn recreates_a_segment_if_the_disk_fills_up_while_zeros_are_written() {
         let dir = scratch();
         let disk = SimDisk::recording(dir.path());
-        let (mut allocator, reserve) = allocator(&disk, &dir);
+        let (mut allocator, space) = allocator(&disk, &dir);
         disk.fail(Fault::after(2, &[Call::Write], Failure::Short(ENOSPC)));
         hold_first_piece(&disk, &mut allocator);
-        assert_eq!(reserve.disk_full_reason(), None);
+        assert_eq!(space.log(|log| log.full_reason.clone()), None);
         // The first attempt has opened the file once. Block the second attempt.
         disk.hold(Call::Open);
         disk.wait_for_calls(Call::Open, 2);
-        assert!(reserve.disk_full_reason().unwrap().contains("writing zeros to a segment failed"));
+        assert!(space.log(|log| log.full_reason.clone()).unwrap().contains("writing zeros to a segment failed"));
         assert!(allocator.take(true).unwrap().is_none());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the reserved space must be free again");
         disk.release();
         disk.wait_for_calls(Call::SyncData, 2 + 4);
         let prepared = allocator.take(true).unwrap().unwrap();
-        while reserve.disk_full_reason().is_some() {
+        while space.log(|log| log.full_reason.clone()).is_some() {
             std::thread::yield_now();
         }
         assert_eq!((prepared.zeros_end, prepared.path.file_name().unwrap()), (SEGMENT_BYTES, "0.tmp".as_ref()));

@@ -130,8 +130,7 @@ fn put_length(out: &mut Vec<u8>, field: u8, length: usize) {
 
 /// Encodes records as the writer does. Exists only for the benchmark that counts instructions.
 #[cfg(feature = "instructions")]
-#[doc(hidden)]
-pub fn encode(records: &[LogRecord]) -> Vec<u8> {
+pub(crate) fn encode(records: &[LogRecord]) -> Vec<u8> {
     let (mut encoder, mut out) = (Encoder::new(0), Vec::new());
     records.iter().for_each(|record| encoder.record(&mut out, record));
     out

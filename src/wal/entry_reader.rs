@@ -16,7 +16,7 @@ use crate::{
 
 /// Reads durable entries of an open log. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct EntryReader {
+pub(crate) struct EntryReader {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) extents: Arc<Mutex<Extents>>,
@@ -30,7 +30,7 @@ impl EntryReader {
     ///
     /// # Errors
     /// Returns an error if a segment cannot be read or is damaged.
-    pub fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<LogEntry>, WalError> {
+    pub(crate) fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<LogEntry>, WalError> {
         let mut entries: Vec<LogEntry> = Vec::new();
         let mut bytes = 0;
         let mut next = range.start;
@@ -56,7 +56,7 @@ impl EntryReader {
 
     /// Returns the index of the first entry to keep if the readable entries are limited to `bytes_max` bytes. Returns
     /// `None` if all of them fit.
-    pub fn first_within(&self, bytes_max: u64) -> Option<u64> {
+    pub(crate) fn first_within(&self, bytes_max: u64) -> Option<u64> {
         self.extents.lock().first_within(bytes_max)
     }
 

@@ -12,8 +12,7 @@ use crate::disk;
 
 /// Error of the write-ahead log.
 #[derive(Clone, Debug, Error)]
-#[non_exhaustive]
-pub enum WalError {
+pub(crate) enum WalError {
     /// The operating system refused a call.
     #[error("{path}: {action} failed: {source}")]
     Io {

@@ -17,7 +17,6 @@ use super::{
     queue::{AppendQueue, AppendRequest, OnDurable},
     reader::{self, LastSegment, Replay, Wanted, replay},
     record::{LogEntry, LogRecord},
-    reserve::Reserve,
     segment::{self, SegmentHeader},
     torn::used_bytes,
     writer::{self, ActiveSegment, Options, Writer},
@@ -32,36 +31,36 @@ use crate::{
 
 /// Contents of the log when it was opened.
 #[derive(Debug)]
-pub struct Recovered {
+pub(crate) struct Recovered {
     /// Metadata that the log was created with.
-    pub metadata: Bytes,
+    pub(crate) metadata: Bytes,
     /// Newest hard state.
-    pub hard_state: Option<Bytes>,
+    pub(crate) hard_state: Option<Bytes>,
     /// Index and term of the last purged entry.
-    pub purged: Option<(u64, u64)>,
+    pub(crate) purged: Option<(u64, u64)>,
     /// Entries from `from_index` on, in order and without gaps. Does not contain purged entries.
-    pub entries: Vec<LogEntry>,
+    pub(crate) entries: Vec<LogEntry>,
     /// Torn tail that was removed, if there was one. The caller should log it.
-    pub repaired: Option<TornTail>,
+    pub(crate) repaired: Option<TornTail>,
 }
 
 /// Half-written end of a segment, left by a crash. Opening the log removes this part.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TornTail {
+pub(crate) struct TornTail {
     /// The segment.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
     /// End of the valid records, in bytes.
-    pub offset: u64,
+    pub(crate) offset: u64,
     /// Copy of the segment from before the repair.
-    pub backup: PathBuf,
+    pub(crate) backup: PathBuf,
 }
 
 /// An open write-ahead log. Owns a thread that writes and syncs. Dropping the log, or calling [`Wal::close`], writes
 /// all queued records and then stops the thread.
-pub struct Wal {
+pub(crate) struct Wal {
     queue: Arc<AppendQueue>,
     writer: Arc<Mutex<Writer>>,
-    reserve: Arc<Reserve>,
+    space: Arc<SpaceAccount>,
     reader: EntryReader,
     thread: Option<JoinHandle<Result<(), WalError>>>,
     /// Lock file. It stays locked until the thread has ended: `Drop::drop` joins the thread before the fields are
@@ -77,7 +76,7 @@ impl std::fmt::Debug for Wal {
 
 impl Wal {
     /// Returns `true` if the directory contains a log.
-    pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
+    pub(crate) fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
         if !disk.exists(dir).map_err(io_error(dir, "looking for the directory"))? {
             return Ok(false);
         }
@@ -85,7 +84,7 @@ impl Wal {
     }
 
     /// Returns the metadata of the log in a directory, or `None` if there is no log or its metadata is damaged.
-    pub fn metadata(disk: &dyn Disk, dir: &Path) -> Result<Option<Bytes>, WalError> {
+    pub(crate) fn metadata(disk: &dyn Disk, dir: &Path) -> Result<Option<Bytes>, WalError> {
         if !Wal::exists(disk, dir)? {
             return Ok(None);
         }
@@ -96,14 +95,14 @@ impl Wal {
 
     /// Returns the index of the last entry of a damaged log, which cannot be opened. Returns `None` if the log is too
     /// damaged to find that entry.
-    pub fn last_entry(disk: &dyn Disk, dir: &Path) -> Option<u64> {
+    pub(crate) fn last_entry(disk: &dyn Disk, dir: &Path) -> Option<u64> {
         let segments = segment::list(disk, dir).ok()?;
         reader::last_entry(disk, dir, &segments).ok().flatten()
     }
 
     /// Returns the term and the index of the last entry of the log in `dir`, or `None` if it has no entry from
     /// `from_index` on. Changes no file.
-    pub fn last_position(disk: &dyn Disk, dir: &Path, from_index: u64) -> Result<Option<(u64, u64)>, WalError> {
+    pub(crate) fn last_position(disk: &dyn Disk, dir: &Path, from_index: u64) -> Result<Option<(u64, u64)>, WalError> {
         Ok(Wal::entries_from(disk, dir, from_index)?.last().map(|entry| (entry.term, entry.index)))
     }
 
@@ -128,19 +127,7 @@ impl Wal {
     /// below `from_index`, or only entries that were purged before the last segment was created.
     ///
     /// All recovered records are durable on return, even if an earlier process wrote them but did not sync them.
-    pub fn open(
-        disk: Arc<dyn Disk>,
-        dir: &Path,
-        metadata: &[u8],
-        from_index: u64,
-        options: Options,
-        metrics: &Metrics,
-    ) -> Result<(Wal, Recovered), WalError> {
-        Wal::open_with(disk, dir, metadata, Wanted::all_from(from_index), options, SpaceAccount::new(metrics), metrics)
-    }
-
-    /// Like [`open`](Self::open), with a limit for the size of old entries, and with the account of a member.
-    pub(crate) fn open_with(
+    pub(crate) fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
         metadata: &[u8],
@@ -175,7 +162,7 @@ impl Wal {
         space.log(|log| {
             (log.free_bytes, log.least_bytes, log.segment_bytes) = (free_bytes, least_bytes, options.segment_bytes);
         });
-        let reserve = Arc::new(Reserve(Arc::clone(&space)));
+        let account = Arc::clone(&space);
         let sizes = (segment.offset..segment.bytes, options.segment_bytes);
         let allocator = SegmentAllocator::start(disk.clone(), dir, sizes, queue.clone(), Arc::clone(&space))?;
         extents.mark_durable();
@@ -206,26 +193,21 @@ impl Wal {
             .name("wal".into())
             .spawn(run)
             .map_err(io_error(dir, "starting a thread of the log"))?;
-        Ok((Wal { queue, writer, reserve, reader, thread: Some(thread), _lock: lock }, recovered))
-    }
-
-    /// Returns the disk space that is reserved for the log.
-    pub fn reserve(&self) -> Arc<Reserve> {
-        Arc::clone(&self.reserve)
+        Ok((Wal { queue, writer, space: account, reader, thread: Some(thread), _lock: lock }, recovered))
     }
 
     pub(crate) fn space(&self) -> Arc<SpaceAccount> {
-        Arc::clone(&self.reserve.0)
+        Arc::clone(&self.space)
     }
 
     /// Returns a reader of the entries on the disk.
-    pub fn entry_reader(&self) -> EntryReader {
+    pub(crate) fn entry_reader(&self) -> EntryReader {
         self.reader.clone()
     }
 
     /// Frees disk space that the log does not need. Does nothing while the log is writing: the writer frees space
     /// itself when the disk is full.
-    pub fn free_space(&self) {
+    pub(crate) fn free_space(&self) {
         let Some(mut writer) = self.writer.try_lock() else { return };
         writer.free_space();
         let has_work = writer.shorten_segment();
@@ -238,14 +220,14 @@ impl Wal {
     /// Queues records to be written. Blocks only if the queue is full. Calls `on_durable` when these records and all
     /// earlier ones are durable, or when they have failed. Records that are queued during a sync share the next write
     /// and sync. Callbacks run in order.
-    pub fn append(&self, records: Vec<LogRecord>, on_durable: OnDurable) {
+    pub(crate) fn append(&self, records: Vec<LogRecord>, on_durable: OnDurable) {
         self.queue.push(AppendRequest { records, on_durable });
     }
 
     /// Appends records like [`Wal::append`]. If the log is idle and has enough reserved space, writes and syncs them on
     /// the caller's thread, which avoids waking another thread. On return, `on_durable` has been called or the records
     /// are queued.
-    pub fn append_inline(&self, records: Vec<LogRecord>, on_durable: OnDurable) {
+    pub(crate) fn append_inline(&self, records: Vec<LogRecord>, on_durable: OnDurable) {
         let request = AppendRequest { records, on_durable };
         let written = match self.writer.try_lock() {
             Some(mut writer) => writer.write_inline(request),
@@ -262,7 +244,7 @@ impl Wal {
     }
 
     /// Writes all queued records and stops the thread. Returns the error that stopped the log, if there was one.
-    pub fn close(mut self) -> Result<(), WalError> {
+    pub(crate) fn close(mut self) -> Result<(), WalError> {
         self.finish()
     }
 

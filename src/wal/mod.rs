@@ -20,7 +20,6 @@ mod log;
 mod queue;
 mod reader;
 mod record;
-mod reserve;
 mod scrub;
 mod segment;
 #[cfg(test)]
@@ -31,19 +30,13 @@ mod writer;
 mod zeros_ahead;
 
 #[cfg(feature = "instructions")]
-#[doc(hidden)]
-pub use self::codec::encode;
-pub use self::{
+pub(crate) use self::codec::encode;
+pub(crate) use self::{
     entry_reader::EntryReader,
     error::WalError,
-    log::{Recovered, TornTail, Wal},
+    log::{Recovered, Wal},
     queue::{OnDurable, WriteTimes},
     record::{LogEntry, LogRecord},
-    reserve::Reserve,
     writer::Options,
 };
 pub(crate) use self::{reader::Wanted, segment::first_bytes};
-
-// Names of an earlier release.
-#[doc(hidden)]
-pub use self::{LogEntry as Entry, LogRecord as Record, OnDurable as Done, Reserve as Room, WriteTimes as Written};

@@ -10,18 +10,18 @@ use crate::sync::{Condvar, Mutex};
 
 /// Times at which records were written, by the clock of `Metrics::time`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WriteTimes {
+pub(crate) struct WriteTimes {
     /// Start of the write.
-    pub started: Duration,
+    pub(crate) started: Duration,
     /// End of the write and start of the sync.
-    pub written: Duration,
+    pub(crate) written: Duration,
     /// End of the sync: the records are durable.
-    pub synced: Duration,
+    pub(crate) synced: Duration,
 }
 
 /// Callback of a request. Called exactly once, when its records are durable or have failed, usually on the thread that
 /// wrote them. It must be quick, must not wait for the log, and must not panic.
-pub type OnDurable = Box<dyn FnOnce(Result<WriteTimes, WalError>) + Send>;
+pub(crate) type OnDurable = Box<dyn FnOnce(Result<WriteTimes, WalError>) + Send>;
 
 /// The records of one `append` call, and their callback.
 pub(super) struct AppendRequest {

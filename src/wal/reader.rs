@@ -56,7 +56,7 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
-    pub(super) fn all_from(from_index: u64) -> Wanted {
+    pub(crate) fn all_from(from_index: u64) -> Wanted {
         Wanted { from_index, needed_index: from_index, bytes_max: usize::MAX, saved_bytes: |_| 0 }
     }
 

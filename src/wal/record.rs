@@ -4,20 +4,20 @@ use bytes::Bytes;
 
 /// One entry of the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogEntry {
+pub(crate) struct LogEntry {
     /// Position in the log, from 1.
-    pub index: u64,
+    pub(crate) index: u64,
     /// Term of the leader that proposed the entry.
-    pub term: u64,
+    pub(crate) term: u64,
     /// Type of the payload. The log does not interpret it.
-    pub kind: u32,
+    pub(crate) kind: u32,
     /// Payload. The log does not interpret it.
-    pub data: Bytes,
+    pub(crate) data: Bytes,
 }
 
 /// A record to append to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LogRecord {
+pub(crate) enum LogRecord {
     /// A log entry. If the log already has an entry with this index, that entry and all later ones are replaced. An
     /// entry that would leave a gap stops the log.
     Entry(LogEntry),
@@ -41,7 +41,7 @@ pub enum LogRecord {
 
 impl LogRecord {
     /// Returns the size of the payload, in bytes.
-    pub fn data_bytes(&self) -> usize {
+    pub(crate) fn data_bytes(&self) -> usize {
         match self {
             LogRecord::Entry(entry) => entry.data.len(),
             LogRecord::HardState(state) => state.len(),

@@ -38,14 +38,14 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Settings of the log.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// Size of a segment, in bytes (default: 64,000,000). Segments are preallocated with this size. The log starts the
     /// next one when a segment is full. The first segments of a log are smaller.
-    pub segment_bytes: u64,
+    pub(crate) segment_bytes: u64,
     /// Maximum size of the queued records, in bytes. Above it, `append` blocks the caller.
-    pub queue_bytes_max: usize,
+    pub(crate) queue_bytes_max: usize,
     /// Number of segments to keep after all their entries were purged (etcd's `--max-wals`).
-    pub purged_segments_kept: usize,
+    pub(crate) purged_segments_kept: usize,
 }
 
 impl Default for Options {

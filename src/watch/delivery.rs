@@ -6,16 +6,16 @@ use super::event::EventBatch;
 
 /// The client of a stream, as shown in reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StreamClient {
+pub(crate) struct StreamClient {
     /// Remote address; `None` if the member itself opened the stream.
-    pub peer: Option<SocketAddr>,
+    pub(crate) peer: Option<SocketAddr>,
     /// User name; empty if the client is not authenticated.
-    pub user: Box<str>,
+    pub(crate) user: Box<str>,
 }
 
 /// A message from the hub to the client of a stream.
 #[derive(Clone, Debug)]
-pub enum Delivery {
+pub(crate) enum Delivery {
     /// The watch was created.
     Created {
         /// Id of the watch.

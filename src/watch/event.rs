@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::{
     memory::{ALL_BORROWED_EVENTS_BYTES_MAX, Charge, MemoryAccount, Use},
     mvcc::{ChangeSet, KeyChange},
-    proto::{etcdserverpb::ResponseHeader, mvccpb},
+    proto::mvccpb,
 };
 
 /// Approximate memory of a key-value pair besides its key and value, in bytes.
@@ -20,15 +20,15 @@ const BORROWED_DIVISOR: u64 = 4;
 
 /// An event, shared by all streams that deliver it.
 #[derive(Debug)]
-pub struct Event {
+pub(crate) struct Event {
     /// The change.
-    pub record: Arc<KeyChange>,
+    pub(crate) record: Arc<KeyChange>,
     /// Previous key-value pair. Set if the watcher requested it, the key existed, and the previous revision is not
     /// compacted.
-    pub previous: Option<mvccpb::KeyValue>,
+    pub(crate) previous: Option<mvccpb::KeyValue>,
     /// Cache for the transport, which stores the encoded event here so that it is encoded only once. The hub does not
     /// use it.
-    pub encoded: OnceLock<Bytes>,
+    pub(crate) encoded: OnceLock<Bytes>,
 }
 
 impl Event {
@@ -78,9 +78,9 @@ impl Supply {
 
 /// The events of one delivery, shared by all watchers that need exactly these events.
 #[derive(Debug, Default)]
-pub struct EventBatch {
+pub(crate) struct EventBatch {
     /// Events in revision order; within a revision, in the order of the changes.
-    pub events: Vec<Arc<Event>>,
+    pub(crate) events: Vec<Arc<Event>>,
     /// Memory of the events, in bytes.
     pub(super) bytes: usize,
     /// The charge of each event. Empty if the account does not count the batch.
@@ -88,13 +88,6 @@ pub struct EventBatch {
     /// The memory for events at the creation of this batch.
     pub(super) supply: Supply,
     encodings: Encodings,
-    // Fields of an earlier release. The server does not use them.
-    #[doc(hidden)]
-    pub json: ResponseCache,
-    #[doc(hidden)]
-    pub protobuf: ResponseCache,
-    #[doc(hidden)]
-    pub plain_texts: [OnceLock<Bytes>; 4],
 }
 
 /// A list with the first encoding of a batch in each format.
@@ -120,22 +113,9 @@ impl AsRef<[u8]> for CountedText {
     }
 }
 
-/// A cache for one encoded response.
-#[doc(hidden)]
-#[derive(Debug, Default)]
-pub struct ResponseCache(OnceLock<(ResponseHeader, i64, Bytes)>);
-
-impl ResponseCache {
-    /// Returns the cached response if it has this header and watch id. Otherwise, calls `encode`.
-    pub fn get_or_encode(&self, header: ResponseHeader, watch_id: i64, encode: impl Fn() -> Bytes) -> Bytes {
-        let (first_header, first_id, bytes) = self.0.get_or_init(|| (header, watch_id, encode()));
-        if (*first_header, *first_id) == (header, watch_id) { bytes.clone() } else { encode() }
-    }
-}
-
 impl EventBatch {
     /// Creates a batch that has no encoded response yet.
-    pub fn new(events: Vec<Arc<Event>>) -> EventBatch {
+    pub(crate) fn new(events: Vec<Arc<Event>>) -> EventBatch {
         let bytes = events.iter().map(|event| event.memory_bytes()).sum();
         EventBatch { events, bytes, ..EventBatch::default() }
     }
@@ -189,7 +169,7 @@ impl EventBatch {
     }
 
     /// Returns the memory that the events use, in bytes.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes
     }
 }

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     clock::Clock,
     limits::Limit,
-    memory::{BORROWED_EVENTS_BYTES_MAX, INBOX_BYTES_MAX},
+    memory::INBOX_BYTES_MAX,
     metrics::Metrics,
     mvcc::{ChangeSet, Store},
     sync::Mutex,
@@ -28,7 +28,7 @@ use crate::{
 /// The hub owns two threads: one matches and delivers events, the other reads history. Both end when the last handle is
 /// dropped or [`Hub::close`] is called.
 #[derive(Clone, Debug)]
-pub struct Hub {
+pub(crate) struct Hub {
     threads: Arc<Threads>,
 }
 
@@ -58,15 +58,8 @@ impl Drop for Threads {
 
 impl Hub {
     /// Starts the hub at the store's current revision. Changes up to it are read from history.
-    pub fn start(store: Store, options: HubOptions, clock: Arc<dyn Clock>, metrics: &Metrics) -> Hub {
+    pub(crate) fn start(store: Store, options: HubOptions, clock: Arc<dyn Clock>, metrics: &Metrics) -> Hub {
         Hub::spawn(Shared::new(History::new(store), options, metrics, INBOX_BYTES_MAX), clock)
-    }
-
-    /// Like [`Hub::start`], with streams that borrow memory while their clients read.
-    pub(crate) fn start_borrowing(store: Store, options: HubOptions, clock: Arc<dyn Clock>, metrics: &Metrics) -> Hub {
-        let mut shared = Shared::new(History::new(store), options, metrics, INBOX_BYTES_MAX);
-        shared.borrowed_bytes_max = BORROWED_EVENTS_BYTES_MAX;
-        Hub::spawn(shared, clock)
     }
 
     pub(super) fn spawn(shared: Shared, clock: Arc<dyn Clock>) -> Hub {
@@ -89,7 +82,7 @@ impl Hub {
 
     /// Passes a change set to the hub. The apply loop must call this in revision order. Returns at once and never waits
     /// for a watcher.
-    pub fn notify(&self, changes: ChangeSet) {
+    pub(crate) fn notify(&self, changes: ChangeSet) {
         self.threads.shared.inbox.push_changes(changes);
         #[cfg(test)]
         self.threads.shared.inbox.wait_for_hub();
@@ -97,7 +90,7 @@ impl Hub {
 
     /// Reports that the store has reached `revision` without calls of [`notify`](Self::notify), because a snapshot has
     /// replaced its file. Watches read the skipped changes from history.
-    pub fn skip_to(&self, revision: i64) {
+    pub(crate) fn skip_to(&self, revision: i64) {
         self.threads.shared.inbox.skip_to(revision);
         #[cfg(test)]
         self.threads.shared.inbox.wait_for_hub();
@@ -110,13 +103,13 @@ impl Hub {
     }
 
     /// Opens a stream, which has no watches yet.
-    pub fn open_stream(&self, client: StreamClient) -> WatchStream {
+    pub(crate) fn open_stream(&self, client: StreamClient) -> WatchStream {
         WatchStream::open(&self.threads.shared, client)
     }
 
     /// Requests a report on the streams that lag most, at most `streams_max` of them. `reply` is called on the hub's
     /// thread and must not block. If the hub is closed, `reply` is dropped without being called.
-    pub fn report(&self, streams_max: usize, reply: impl FnOnce(HubReport) + Send + 'static) {
+    pub(crate) fn report(&self, streams_max: usize, reply: impl FnOnce(HubReport) + Send + 'static) {
         self.threads.shared.inbox.push_command(Command::Report { streams_max, reply: Box::new(reply) });
         #[cfg(test)]
         self.threads.shared.inbox.wait_for_hub();
@@ -133,7 +126,7 @@ impl Hub {
     }
 
     /// Ends all streams and stops the threads. A stream still returns the deliveries that are queued, and then `None`.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.threads.stop();
     }
 }

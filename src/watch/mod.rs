@@ -35,9 +35,9 @@ mod tests;
 mod watch_stream;
 
 pub(crate) use self::skipped::SKIPPED_REASON;
-pub use self::{
+pub(crate) use self::{
     delivery::{Delivery, StreamClient},
-    event::{Event, EventBatch, ResponseCache},
+    event::{Event, EventBatch},
     hub::Hub,
     report::{HubReport, StreamReport},
     shared::HubOptions,

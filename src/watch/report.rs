@@ -6,32 +6,32 @@ use super::delivery::StreamClient;
 
 /// The state of one stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StreamReport {
+pub(crate) struct StreamReport {
     /// Number of the stream, unique on this member.
-    pub number: u64,
+    pub(crate) number: u64,
     /// Client of the stream.
-    pub client: StreamClient,
+    pub(crate) client: StreamClient,
     /// Time since the stream was opened.
-    pub age: Duration,
+    pub(crate) age: Duration,
     /// Number of watches.
-    pub watches: usize,
+    pub(crate) watches: usize,
     /// Number of watches that read history, or wait for the stream to drain.
-    pub lagging: usize,
+    pub(crate) lagging: usize,
     /// Number of revisions between the last one sent to the client and the newest.
-    pub lag_revisions: i64,
+    pub(crate) lag_revisions: i64,
     /// Number of deliveries that are queued for the client.
-    pub queued_deliveries: usize,
+    pub(crate) queued_deliveries: usize,
     /// Size of the queued deliveries, in bytes.
-    pub queued_bytes: usize,
+    pub(crate) queued_bytes: usize,
 }
 
 /// The state of all streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HubReport {
+pub(crate) struct HubReport {
     /// The distributed revision: synced watchers have received everything up to it.
-    pub revision: i64,
+    pub(crate) revision: i64,
     /// Number of all streams.
-    pub streams_total: usize,
+    pub(crate) streams_total: usize,
     /// The streams that lag most, in descending order of lag.
-    pub streams: Vec<StreamReport>,
+    pub(crate) streams: Vec<StreamReport>,
 }

@@ -18,25 +18,25 @@ use crate::{
 
 /// Limits and intervals of the hub.
 #[derive(Clone, Debug)]
-pub struct HubOptions {
+pub(crate) struct HubOptions {
     /// Maximum size of the undelivered events of one stream, in bytes. Watchers whose events do not fit read them from
     /// history later. Counts stored keys and values and a fixed overhead for each event, but not the encoded events.
-    pub stream_bytes_max: usize,
+    pub(crate) stream_bytes_max: usize,
+    /// The same limit for a stream whose client reads, while the account has memory to lend.
+    pub(crate) borrowed_bytes_max: usize,
     /// Interval of progress notifications for watches that requested them and receive no events (10 minutes).
-    pub progress_interval: Duration,
+    pub(crate) progress_interval: Duration,
     /// Maximum number of revisions that one step distributes or reads from history.
-    pub catch_up_revisions_max: usize,
+    pub(crate) catch_up_revisions_max: usize,
     /// Maximum number of bytes that one step distributes or reads from history. Limited to a quarter of
     /// `stream_bytes_max`, so that the events of one step fit into a stream that has just drained.
-    pub catch_up_bytes_max: usize,
+    pub(crate) catch_up_bytes_max: usize,
 }
 
 pub(super) struct Shared {
     pub(super) inbox: Inbox,
     pub(super) history: History,
     pub(super) options: HubOptions,
-    /// Size up to which a stream whose client reads may exceed `stream_bytes_max`, in bytes.
-    pub(super) borrowed_bytes_max: usize,
     pub(super) metrics: Metrics,
     next_serial: AtomicU64,
     /// Memory of all watches, as counted by `WatchSpec::memory_bytes`.
@@ -56,7 +56,6 @@ impl Shared {
             watches: Limit::new(LimitKind::Watches, ALL_WATCHES_BYTES_MAX, &history.memory, metrics),
             history,
             options,
-            borrowed_bytes_max: 0,
             metrics: metrics.clone(),
             next_serial: AtomicU64::new(0),
         }

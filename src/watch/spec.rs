@@ -9,23 +9,23 @@ use crate::{
 
 /// Parameters of a watch.
 #[derive(Clone, Debug)]
-pub struct WatchSpec {
+pub(crate) struct WatchSpec {
     /// Keys to watch.
-    pub range: KeyRange,
+    pub(crate) range: KeyRange,
     /// First revision to deliver; 0 to start with the next one.
-    pub start_revision: i64,
+    pub(crate) start_revision: i64,
     /// True if the client wants progress notifications while there are no events.
-    pub progress_notify: bool,
+    pub(crate) progress_notify: bool,
     /// True if the watch omits puts.
-    pub no_put: bool,
+    pub(crate) no_put: bool,
     /// True if the watch omits deletes.
-    pub no_delete: bool,
+    pub(crate) no_delete: bool,
     /// True if events include the previous key-value pair.
-    pub prev_kv: bool,
+    pub(crate) prev_kv: bool,
     /// True if the transport may split large deliveries.
-    pub fragment: bool,
+    pub(crate) fragment: bool,
     /// Id chosen by the client; 0 to let the hub choose the next free one, starting with 0.
-    pub watch_id: i64,
+    pub(crate) watch_id: i64,
 }
 
 impl WatchSpec {
@@ -44,7 +44,7 @@ impl WatchSpec {
 /// The reason why a watch was not created. Clients receive the text as cancel reason. Where etcd has the same error,
 /// the text is etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum CreateError {
+pub(crate) enum CreateError {
     /// The range contains no keys.
     #[error("mvcc: watcher range is empty")]
     EmptyRange,
@@ -74,9 +74,9 @@ pub enum CreateError {
 /// Unique identifier of a watch. The id alone is not enough: a client may reuse it as soon as the watch has ended, even
 /// before it has read the cancellation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WatchKey {
+pub(crate) struct WatchKey {
     /// Id chosen by the client or the hub. Unique among the current watches of the stream.
-    pub id: i64,
+    pub(crate) id: i64,
     /// Serial number. Never reused.
-    pub serial: u64,
+    pub(crate) serial: u64,
 }

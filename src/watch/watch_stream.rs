@@ -24,14 +24,14 @@ const IDLE_CAPACITY_DELIVERIES: usize = 8;
 
 /// A client's stream of watches. Dropping it cancels all of them.
 #[derive(Debug)]
-pub struct WatchStream {
+pub(crate) struct WatchStream {
     stream: Arc<StreamQueue>,
     shared: Arc<Shared>,
 }
 
 impl WatchStream {
     pub(super) fn open(shared: &Arc<Shared>, client: StreamClient) -> WatchStream {
-        let bytes_max = (shared.options.stream_bytes_max, shared.borrowed_bytes_max);
+        let bytes_max = (shared.options.stream_bytes_max, shared.options.borrowed_bytes_max);
         let stream = Arc::new(StreamQueue::new(shared.next_serial(), client, bytes_max, &shared.metrics));
         if !shared.inbox.push_command(Command::Open(stream.clone())) {
             stream.end();
@@ -47,13 +47,8 @@ impl WatchStream {
     /// Creates a watch. The stream returns its [`Delivery::Created`] before any of its events.
     ///
     /// If `start_revision` is 0, the watch receives everything above the revision of its [`Delivery::Created`].
-    pub fn create(&self, spec: WatchSpec) -> Result<WatchKey, CreateError> {
-        self.create_with(spec, None, None)
-    }
-
-    /// Like [`WatchStream::create`]. A selection replaces the range. `reserved` is the memory for the watch, if the
-    /// caller has already taken it.
-    pub(crate) fn create_with(
+    /// A selection replaces the range. `reserved` is the memory for the watch, if the caller has already taken it.
+    pub(crate) fn create_watch(
         &self,
         spec: WatchSpec,
         selection: Option<Arc<Selection>>,
@@ -107,7 +102,7 @@ impl WatchStream {
     }
 
     /// Queues a [`Delivery::Refused`] for a watch that cannot be created.
-    pub fn refuse(&self, reason: String) {
+    pub(crate) fn refuse(&self, reason: String) {
         let mut queue = self.stream.queue.lock();
         let revision = queue.raise_header((self.shared.history.revision)());
         let waker = queue.push_control(Delivery::Refused { revision, reason });
@@ -117,14 +112,14 @@ impl WatchStream {
 
     /// Cancels the watch that currently has this id. Its last delivery is [`Delivery::Canceled`]. Returns `false` and
     /// delivers nothing if there is no such watch.
-    pub fn cancel(&self, watch_id: i64) -> bool {
+    pub(crate) fn cancel(&self, watch_id: i64) -> bool {
         let queue = self.stream.queue.lock();
         let serial = queue.watches.get(&watch_id).map(|watch| watch.serial);
         serial.is_some_and(|serial| self.end(queue, WatchKey { id: watch_id, serial }, String::new()))
     }
 
     /// Cancels a watch and sends the reason to its client. Does nothing if the watch has already ended.
-    pub fn revoke(&self, key: WatchKey, reason: String) {
+    pub(crate) fn revoke(&self, key: WatchKey, reason: String) {
         self.end(self.stream.queue.lock(), key, reason);
     }
 
@@ -143,27 +138,22 @@ impl WatchStream {
     /// Requests a [`Delivery::Progress`] with watch id -1. It is queued once all watches of this stream have received
     /// everything up to its revision, which is at least the store's current revision. Each request gets its own
     /// response.
-    pub fn request_progress(&self) {
+    pub(crate) fn request_progress(&self) {
         let target = (self.shared.history.revision)();
         self.shared.inbox.push_command(Command::Progress { stream: self.stream.number, target });
     }
 
     /// Ends the stream once all its watches have received everything that is currently in the store, and all progress
     /// requests are answered.
-    pub fn finish(&self) {
+    pub(crate) fn finish(&self) {
         let target = (self.shared.history.revision)();
         self.shared.inbox.push_command(Command::Finish { stream: self.stream.number, target });
     }
 
     /// Returns the number of queued deliveries. Requests are answered even if the client does not read the responses.
     /// So the caller should stop accepting requests from the client while this number is high.
-    pub fn pending_deliveries(&self) -> usize {
+    pub(crate) fn pending_deliveries(&self) -> usize {
         self.stream.queue.lock().deliveries.len()
-    }
-
-    /// Returns the size of the next delivery, in bytes; 0 if none is ready.
-    pub fn next_bytes(&self) -> usize {
-        self.peek().0
     }
 
     /// Returns [`next_bytes`](Self::next_bytes), and false if the next delivery was read from history.
@@ -179,7 +169,7 @@ impl WatchStream {
     }
 
     /// Returns the next delivery, or `None` if the stream has ended. Only one task may poll a stream.
-    pub fn poll_next(&self, context: &mut Context<'_>) -> Poll<Option<Delivery>> {
+    pub(crate) fn poll_next(&self, context: &mut Context<'_>) -> Poll<Option<Delivery>> {
         #[cfg(test)]
         self.shared.inbox.wait_for_hub();
         let mut queue = self.stream.queue.lock();

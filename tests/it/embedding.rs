@@ -2,21 +2,21 @@
 
 use std::{env, fs, net::SocketAddr, path::Path, process::Command, thread};
 
-use revgate::{config::Config, server::Server};
+use revgate::{config::Settings, server::Server};
 use serde_json::json;
 
 use crate::support::{Client, base64, is_omitted, reserve_port, watchdog};
 
-fn config(data_dir: &Path, more: &[&str]) -> Config {
+fn config(data_dir: &Path, more: &[&str]) -> Settings {
     let flags = ["--data-dir", data_dir.to_str().unwrap(), "--listen-client-urls", "http://127.0.0.1:0"];
-    Config::from_flags([&flags, more].concat()).unwrap()
+    Settings::from_flags([&flags, more].concat()).unwrap()
 }
 
-async fn start(config: Config) -> Server {
+async fn start(config: Settings) -> Server {
     watchdog::arm();
     // Programs must be able to start a member in a task.
     let starting = tokio::spawn(async {
-        let server = Server::start(config).await.unwrap();
+        let server = Server::start_with(config).await.unwrap();
         server.ready().await.unwrap();
         server
     });
@@ -40,7 +40,7 @@ async fn two_members_keep_their_own_data_and_start_again() {
     let (first, second) = (start(config(dirs[0].path(), &[])).await, start(config(dirs[1].path(), &[])).await);
     put(&first, "blue");
     put(&second, "red");
-    assert!(Server::start(config(dirs[0].path(), &[])).await.is_err(), "the data dir is in use");
+    assert!(Server::start_with(config(dirs[0].path(), &[])).await.is_err(), "the data dir is in use");
     first.stop().await.unwrap();
     assert_eq!(get(&second), "red");
     let first = start(config(dirs[0].path(), &[])).await;
@@ -70,12 +70,6 @@ async fn two_members_form_a_cluster() {
 }
 
 #[test]
-fn a_config_refuses_the_flags_that_only_settings_hold() {
-    assert!(revgate::config::Settings::from_flags(["--wal-dir=log"]).is_ok());
-    assert!(Config::from_flags(["--wal-dir=log"]).unwrap_err().to_string().contains("use Settings::from_flags"));
-}
-
-#[test]
 fn invalid_flags_are_returned_as_errors() {
     if is_omitted() {
         return;
@@ -94,7 +88,7 @@ fn invalid_flags_are_returned_as_errors() {
         (&["--data-dir", data_dir, "--initial-cluster-state=existing"], "there is no data"),
         (&["--config-file", file], "config.yaml line 1: 0 is not between"),
     ] {
-        let error = Config::from_flags(flags).unwrap_err().to_string();
+        let error = Settings::from_flags(flags).unwrap_err().to_string();
         assert!(error.contains(expected), "{flags:?}: {error}");
     }
 }
@@ -106,7 +100,8 @@ fn variables_do_not_change_the_settings() {
     }
     watchdog::arm();
     if env::var_os("REVGATE_NAME").is_some() {
-        assert_eq!(Config::from_flags(["--max-txn-ops=7"]).unwrap().name, "default");
+        let read = Settings::from_flags(["--max-txn-ops=7"]).unwrap();
+        assert_eq!(read, Settings::from_flags(["--max-txn-ops=7", "--name=default"]).unwrap());
         return;
     }
     // Only a new process can get a variable safely.

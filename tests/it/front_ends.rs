@@ -8,7 +8,7 @@ use futures_util::{SinkExt as _, StreamExt as _, stream};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{client::conn::http1, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
-use revgate::proto::etcdserverpb::{
+use revgate::testing::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
     watch_request::RequestUnion,
 };

@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, future::join_all, stream};
 use http_body_util::Full;
 use hyper::Version;
 use hyper::http::uri::PathAndQuery;
-use revgate::proto::{
+use revgate::testing::{
     etcdserverpb::{
         AlarmRequest, AlarmResponse, AlarmType, AuthEnableRequest, AuthEnableResponse, AuthUserAddRequest,
         AuthUserAddResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, AuthenticateRequest,
@@ -169,7 +169,7 @@ async fn a_stream_of_watches_delivers_events_and_progress() {
     while events.len() < 2 {
         events.extend(responses.message().await.unwrap().unwrap().events);
     }
-    let value = |kv: &Option<revgate::proto::mvccpb::KeyValue>| kv.as_ref().map(|kv| kv.value.to_vec());
+    let value = |kv: &Option<revgate::testing::mvccpb::KeyValue>| kv.as_ref().map(|kv| kv.value.to_vec());
     assert_eq!((value(&events[0].kv), value(&events[0].prev_kv)), (Some(b"1".to_vec()), None));
     assert_eq!((value(&events[1].kv), value(&events[1].prev_kv)), (Some(b"2".to_vec()), Some(b"1".to_vec())));
     requests.send(request(RequestUnion::ProgressRequest(WatchProgressRequest {}))).unwrap();

@@ -1,7 +1,7 @@
 //! Tests of quotas by prefix on a single member: their rules, errors and permissions, and restores.
 
 use hyper::http::uri::PathAndQuery;
-use revgate::proto::etcdserverpb::{PutRequest, PutResponse};
+use revgate::testing::etcdserverpb::{PutRequest, PutResponse};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tonic::{Code, Request, client::Grpc, transport::Channel};

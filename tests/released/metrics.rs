@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use revgate::metrics::Metrics;
+use revgate::testing::metrics_after_rare_events;
 use serde_json::json;
 
 use crate::{
@@ -25,22 +25,7 @@ fn described(text: &str) -> Vec<String> {
 
 /// Returns the metrics that appear only with a flag, with peers, or after an event such as a failed transfer.
 fn metrics_of_rare_events() -> Vec<String> {
-    let metrics = Metrics::new();
-    let Metrics { snapshots_sent, snapshots_failed, peer_received_bytes, peer_sent_bytes, peer_sent_failures, .. } =
-        &metrics;
-    for counters in [snapshots_sent, snapshots_failed, peer_received_bytes, peer_sent_bytes, peer_sent_failures] {
-        counters.with_label_values(&["1"]).inc();
-    }
-    metrics.active_peers.with_label_values(&["1", "2"]).set(1);
-    metrics.peer_round_trip_time.with_label_values(&["1"]).observe(0.001);
-    metrics.tls_handshake_failures.with_label_values(&["client", "expired"]).inc();
-    metrics.certificate_expiry.with_label_values(&["client"]).set(1);
-    metrics.clock_lead.with_label_values(&["bucket"]).set(1.0);
-    metrics.limit_refusals.with_label_values(&["/kv/{key}", "streams"]).inc();
-    metrics.follower_lag_entries.with_label_values(&["1"]).set(1);
-    metrics.expendable_history.with_label_values(&["quota"]).set(1);
-    metrics.limit_compactions.with_label_values(&["quota", "old"]).inc();
-    let mut found = described(&String::from_utf8(metrics.render().unwrap()).unwrap());
+    let mut found = described(&String::from_utf8(metrics_after_rare_events().unwrap()).unwrap());
     let prefixes = [
         "etcd_network_",
         "revgate_tls_",

@@ -72,7 +72,7 @@ impl Watchers {
             let (options, counters, stop) = (options.clone(), Arc::clone(&counters), stop.clone());
             thread::spawn(move || {
                 if options.in_background {
-                    revgate::background::lower_priority();
+                    revgate::testing::lower_priority();
                 }
                 run(address, &options, &counters, &stop)
             })

@@ -39,9 +39,8 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
     context.call.memory.reserve(HISTORY_MEMORY_BYTES).await?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let kv = &context.api.services.kv;
-    let history = kv
-        .history_before(&context.call.caller, key.clone(), before.unwrap_or(i64::MAX), limit, HISTORY_BYTES_MAX)
-        .await?;
+    let history =
+        kv.history(&context.call.caller, key.clone(), before.unwrap_or(i64::MAX), limit, HISTORY_BYTES_MAX).await?;
     if history.versions.is_empty() {
         let is_compacted = before.is_some() && history.compact_revision > 0;
         return Err(if is_compacted { ApiError::Compacted.into() } else { not_found(&key).read_at(history.revision) });

@@ -56,7 +56,7 @@ pub(super) async fn acquire(mut context: Context<'_>, name: Bytes, body: Body) -
     let services = if may_wait { &context.api.services } else { &context.api.services_without_waiting };
     let caller = context.call.caller.clone();
     let request = HoldRequest { name, holder: holder.clone(), ttl, wait };
-    let hold = context.wait(services.lock.hold_timed(&caller, request, claim));
+    let hold = context.wait(services.lock.hold(&caller, request, claim));
     match context.call.run(hold).await? {
         Ok(HeldLock { key, revision, ttl }) => {
             let key = String::from_utf8_lossy(&key);

@@ -28,7 +28,7 @@ const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration:
 
 /// Routes that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Serves {
+pub(crate) enum Serves {
     /// Everything, for clients.
     Everything,
     /// Probes, metrics, versions and debugging, for the tools of operators. Requests need no credentials.
@@ -37,7 +37,7 @@ pub enum Serves {
 
 /// A bound socket.
 #[derive(Debug)]
-pub enum ListenSocket {
+pub(crate) enum ListenSocket {
     /// A TCP port.
     Tcp(std::net::TcpListener),
     /// A Unix socket.
@@ -52,7 +52,7 @@ impl From<std::net::TcpListener> for ListenSocket {
 
 /// Connections that a listener accepts: without TLS, with TLS, or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocols {
+pub(crate) enum Protocols {
     /// Without TLS.
     Plain,
     /// With TLS.

@@ -53,11 +53,11 @@ const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Certificates of a server. Reloaded when their files change.
 #[derive(Debug)]
-pub struct Tls {
+pub(crate) struct Tls {
     rules: Rules,
     loaded: Mutex<Loaded>,
     refusals: Refusals,
-    expiries: Option<IntGaugeVec>,
+    expiries: IntGaugeVec,
 }
 
 /// The inputs of a server's configuration.
@@ -85,26 +85,18 @@ impl Tls {
     ///
     /// # Errors
     /// Returns an error if a file cannot be read or is invalid, or if the certificate and the key do not match.
-    pub fn load(files: TlsFiles) -> Result<Tls, TlsError> {
-        Tls::new(Rules { files, policy: TlsPolicy::default(), port: Port::Client, revocations: None }, None)
-    }
-
-    /// Like [`Tls::load`], but also enforces a policy and its opened revocation list, and counts failed handshakes.
-    pub(crate) fn with_policy(
+    pub(crate) fn load(
         files: TlsFiles,
         policy: TlsPolicy,
         revocations: Option<Arc<RevocationList>>,
         port: Port,
         metrics: &Metrics,
     ) -> Result<Tls, TlsError> {
-        Tls::new(Rules { files, policy, port, revocations }, Some(metrics))
-    }
-
-    fn new(rules: Rules, metrics: Option<&Metrics>) -> Result<Tls, TlsError> {
+        let rules = Rules { files, policy, port, revocations };
         let stamps = stamps(&rules.files);
         let config = Arc::new(server_config(&rules)?);
         let loaded = Mutex::new(Loaded { config, stamps, refused: None, checked_at: Instant::now() });
-        let expiries = metrics.map(|metrics| metrics.certificate_expiry.clone());
+        let expiries = metrics.certificate_expiry.clone();
         let tls = Tls { refusals: Refusals::new(rules.port, metrics), expiries, rules, loaded };
         tls.publish(expiry::of_listener(&tls.rules.files, tls.rules.port));
         tls.publish(expiry::of_dial_identity(&tls.rules.files, &tls.rules.policy));
@@ -112,8 +104,7 @@ impl Tls {
     }
 
     fn publish(&self, expiries: impl IntoIterator<Item = expiry::Expiry>) {
-        let Some(gauges) = &self.expiries else { return };
-        expiries.into_iter().for_each(|(name, at)| gauges.with_label_values(&[name]).set(at));
+        expiries.into_iter().for_each(|(name, at)| self.expiries.with_label_values(&[name]).set(at));
     }
 
     /// Reloads changed files until the task is stopped. Otherwise, a port with lasting connections would report the

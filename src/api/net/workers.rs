@@ -28,7 +28,7 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// The worker threads. Dropping this aborts the tasks that still run on them.
 #[derive(Debug)]
-pub struct Workers {
+pub(crate) struct Workers {
     runtimes: Vec<Runtime>,
     pool: WorkerPool,
 }

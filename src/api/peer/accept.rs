@@ -23,7 +23,7 @@ use crate::{
         listener::{Acceptor, Accepts, Stream, next, speaks_tls},
         panics::{ContainingExecutor, contain},
     },
-    config::Config,
+    config::Settings,
     task,
 };
 
@@ -43,7 +43,7 @@ pub(super) struct PeerListener {
 }
 
 impl PeerListener {
-    pub(super) fn new(handlers: &Arc<Handlers>, config: &Config) -> PeerListener {
+    pub(super) fn new(handlers: &Arc<Handlers>, config: &Settings) -> PeerListener {
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         PeerListener {
             handlers: Arc::clone(handlers),

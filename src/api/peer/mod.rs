@@ -32,7 +32,7 @@ use super::net::{
 };
 use crate::{
     client::Dial,
-    config::{Config, TlsPolicy},
+    config::Settings,
     consensus::{PeerCall, Transport},
     features::repair::PastTransport,
     members::Members,
@@ -50,7 +50,7 @@ pub(super) const FILE_DESCRIPTORS: usize = 2 * accept::CONNECTIONS_MAX;
 
 /// The connections to and from the other members. Dropping this closes them.
 #[derive(Debug)]
-pub struct PeerServer {
+pub(crate) struct PeerServer {
     handlers: Arc<Handlers>,
     transport: Arc<PeerTransport>,
     tls: Arc<PeerTls>,
@@ -72,18 +72,8 @@ impl Drop for PeerServer {
 
 impl PeerServer {
     /// Starts the thread. Incoming calls fail until [`listen`](Self::listen) and [`serve`](Self::serve) are called.
-    pub fn start(config: &Config, members: Arc<Members>, metrics: &Metrics) -> io::Result<PeerServer> {
-        PeerServer::with_policy(config, &TlsPolicy::default(), members, metrics)
-    }
-
-    /// Like [`start`](Self::start), with further rules for TLS.
-    pub(crate) fn with_policy(
-        config: &Config,
-        policy: &TlsPolicy,
-        members: Arc<Members>,
-        metrics: &Metrics,
-    ) -> io::Result<PeerServer> {
-        let tls = Arc::new(PeerTls::new(config, policy, metrics).map_err(io::Error::other)?);
+    pub(crate) fn start(config: &Settings, members: Arc<Members>, metrics: &Metrics) -> io::Result<PeerServer> {
+        let tls = Arc::new(PeerTls::new(config, metrics).map_err(io::Error::other)?);
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (handle, stop, stopped) = (runtime.handle().clone(), CancellationToken::new(), CancellationToken::new());
         let (stop_requested, ends) = (stop.clone().cancelled_owned(), stopped.clone().drop_guard());
@@ -107,7 +97,7 @@ impl PeerServer {
     ///
     /// # Errors
     /// Fails if the certificates are missing or invalid.
-    pub fn listen(&self, sockets: Vec<(ListenSocket, Protocols)>, config: &Config) -> io::Result<()> {
+    pub(crate) fn listen(&self, sockets: Vec<(ListenSocket, Protocols)>, config: &Settings) -> io::Result<()> {
         let _context = self.runtime.enter();
         let accepts = self.tls.for_listeners(&sockets, &config.peers)?;
         let listener = Arc::new(PeerListener::new(&self.handlers, config));
@@ -118,13 +108,13 @@ impl PeerServer {
     }
 
     /// Closes all sockets, and waits until their addresses are free.
-    pub async fn close(&self) {
+    pub(crate) async fn close(&self) {
         self.stop.cancel();
         self.stopped.cancelled().await;
     }
 
     /// Sends a request for a member id to the address of the member `via`.
-    pub fn join(&self, via: u64, request: JoinRequest) -> PeerCall<ControlResponse> {
+    pub(crate) fn join(&self, via: u64, request: JoinRequest) -> PeerCall<ControlResponse> {
         *self.handlers.claim.lock() = request.incarnation;
         self.transport.probe(via, protocol::JOIN_PATH, request)
     }
@@ -135,7 +125,7 @@ impl PeerServer {
     }
 
     /// Returns the transport for calls to other members.
-    pub fn transport(&self) -> Arc<dyn Transport> {
+    pub(crate) fn transport(&self) -> Arc<dyn Transport> {
         self.transport.clone()
     }
 
@@ -144,12 +134,12 @@ impl PeerServer {
     }
 
     /// Sets the record that other members request at their first start.
-    pub fn set_bootstrap_record(&self, record: BootstrapRecord) {
+    pub(crate) fn set_bootstrap_record(&self, record: BootstrapRecord) {
         *self.handlers.bootstrap.lock() = Some(record);
     }
 
     /// Passes all further calls to the service.
-    pub fn serve(&self, service: PeerService) {
+    pub(crate) fn serve(&self, service: PeerService) {
         self.handlers.service.get_or_init(|| service);
     }
 }

@@ -15,17 +15,12 @@ use super::{
     routes::{Handlers, Identified},
     tls::PeerTls,
 };
-use crate::{
-    client::Dial,
-    config::{Config, TlsPolicy},
-    members::Members,
-    metrics::Metrics,
-};
+use crate::{client::Dial, config::Settings, members::Members, metrics::Metrics};
 
 impl PeerServer {
     /// Creates a server that ends with `stop`, and that sets `stop` when it is closed.
     pub(crate) fn simulated(
-        config: &Config,
+        config: &Settings,
         members: Arc<Members>,
         metrics: &Metrics,
         dial: Dial,
@@ -35,7 +30,7 @@ impl PeerServer {
             thread: None,
             handlers: Arc::new(Handlers::new(Arc::clone(&members), metrics)),
             transport: Arc::new(PeerTransport::new(members, config.election_timeout, dial, Handle::current())),
-            tls: Arc::new(PeerTls::new(config, &TlsPolicy::default(), metrics).expect("no certificates")),
+            tls: Arc::new(PeerTls::new(config, metrics).expect("no certificates")),
             runtime: Handle::current(),
             stopped: stop.clone(),
             stop,
@@ -43,7 +38,7 @@ impl PeerServer {
     }
 
     /// Returns a function that connects to this server until it is closed.
-    pub(crate) fn simulated_port(&self, config: &Config) -> impl Fn() -> Option<DuplexStream> + use<> {
+    pub(crate) fn simulated_port(&self, config: &Settings) -> impl Fn() -> Option<DuplexStream> + use<> {
         let (handlers, stop, config) = (Arc::downgrade(&self.handlers), self.stopped.clone(), config.clone());
         move || {
             let handlers = handlers.upgrade().filter(|_| !stop.is_cancelled())?;

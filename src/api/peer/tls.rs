@@ -10,7 +10,7 @@ use crate::{
         tls::Tls,
     },
     client::tls::{ClientTls, Port, RevocationList, TlsError},
-    config::{Config, PeerConfig, TlsFiles, TlsPolicy, TlsVersion},
+    config::{PeerConfig, Settings, TlsFiles, TlsPolicy, TlsVersion},
     metrics::Metrics,
     task,
 };
@@ -27,7 +27,8 @@ pub(super) struct PeerTls {
 
 impl PeerTls {
     /// Checks the files that the policy names.
-    pub(super) fn new(config: &Config, policy: &TlsPolicy, metrics: &Metrics) -> Result<PeerTls, TlsError> {
+    pub(super) fn new(config: &Settings, metrics: &Metrics) -> Result<PeerTls, TlsError> {
+        let policy = config.peers.tls_policy.clone();
         if let Some((cert, key)) = &policy.dial_identity {
             ClientTls::check_identity(cert, key)?;
         }
@@ -36,8 +37,6 @@ impl PeerTls {
         // A member without certificates for peers can still dial an https URL.
         let min_version =
             files.as_ref().or(config.transport.tls.as_ref()).map(|files| files.min_version).unwrap_or_default();
-        let (allowed_names, allowed_hosts) = (config.peers.allowed_names.clone(), config.peers.allowed_hosts.clone());
-        let policy = TlsPolicy { allowed_names, allowed_hosts, ..policy.clone() };
         Ok(PeerTls { files, min_version, policy, revocations, metrics: metrics.clone() })
     }
 
@@ -53,8 +52,7 @@ impl PeerTls {
         sockets: &[(ListenSocket, Protocols)],
         config: &PeerConfig,
     ) -> io::Result<Vec<Accepts>> {
-        let (allowed_names, allowed_hosts) = (config.allowed_names.clone(), config.allowed_hosts.clone());
-        let policy = TlsPolicy { allowed_names, allowed_hosts, ..self.policy.clone() };
+        let policy = self.policy.clone();
         let has_authority = config.tls.as_ref().is_some_and(|files| files.trusted_ca.is_some());
         let refuse = |problem| Err(io::Error::other(format!("--listen-peer-urls: {problem}")));
         if config.tls.is_some()
@@ -63,7 +61,7 @@ impl PeerTls {
         {
             return refuse("allowed names of peers need --peer-trusted-ca-file");
         }
-        let load = |files| Tls::with_policy(files, policy, self.revocations.clone(), Port::Peer, &self.metrics);
+        let load = |files| Tls::load(files, policy, self.revocations.clone(), Port::Peer, &self.metrics);
         let tls = config.tls.clone().map(load).transpose().map_err(io::Error::other)?.map(Arc::new);
         let mut accepts = Vec::new();
         for (socket, protocols) in sockets {

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     api::codec::reply,
-    config::{Allowed, Config, ConsoleConfig, Transport},
+    config::{Allowed, ConsoleConfig, Settings, Transport},
     limits::LogLimit,
     shell,
 };
@@ -80,7 +80,7 @@ pub(crate) fn refuse_host_headers<B>(request: &Request<B>) -> Option<Response> {
 }
 
 impl Access {
-    pub(crate) fn new(transport: &Transport, config: &Config) -> Access {
+    pub(crate) fn new(transport: &Transport, config: &Settings) -> Access {
         Access {
             origins: transport.cors.clone(),
             hosts: Hosts::new(transport, config),

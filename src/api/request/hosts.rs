@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use hyper::{Request, header::HOST};
 use url::Url;
 
-use crate::config::{Allowed, Config, Transport};
+use crate::config::{Allowed, Settings, Transport};
 
 /// File with the name of the machine.
 const MACHINE_NAME_FILE: &str = "/proc/sys/kernel/hostname";
@@ -31,7 +31,7 @@ pub(crate) struct Entrance {
 }
 
 impl Hosts {
-    pub(super) fn new(transport: &Transport, config: &Config) -> Hosts {
+    pub(super) fn new(transport: &Transport, config: &Settings) -> Hosts {
         let origins = if let Allowed::Only(origins) = &transport.cors { &origins[..] } else { &[] };
         let peer_urls = config.initial_cluster.get(&config.name).into_iter().flatten();
         let urls = origins.iter().chain(&config.advertise_client_urls).chain(peer_urls);

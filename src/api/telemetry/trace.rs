@@ -40,14 +40,14 @@ const SAMPLES_OF: f64 = 1_000_000.0;
 /// An error in the configuration of tracing.
 #[derive(Debug, Error)]
 #[error("traces cannot be sent to {endpoint}: {what}")]
-pub struct TracingError {
+pub(crate) struct TracingError {
     endpoint: String,
     what: String,
 }
 
 /// An exporter that sends traces to a collector.
 #[derive(Clone, Debug)]
-pub struct Tracing {
+pub(crate) struct Tracing {
     provider: SdkTracerProvider,
     tracer: SdkTracer,
     propagator: TraceContextPropagator,
@@ -58,14 +58,6 @@ pub struct Tracing {
 }
 
 impl Tracing {
-    /// Creates the exporter. The collector need not be reachable yet. Must be called within a tokio runtime.
-    ///
-    /// # Errors
-    /// Returns an error if the endpoint is not a URL, or if the certificates cannot be read.
-    pub fn start(config: &TracingConfig, member_id: u64) -> Result<Tracing, TracingError> {
-        Tracing::with_options(config, &TraceOptions::default(), member_id)
-    }
-
     /// Creates the exporter of a member, if its settings have one that works.
     pub(crate) fn of_member(settings: &Settings, member_id: u64) -> Result<Option<Tracing>, TracingError> {
         let Some(config) = &settings.tracing else { return Ok(None) };
@@ -74,7 +66,7 @@ impl Tracing {
             let failed = |what| TracingError { endpoint: config.endpoint.clone(), what };
             ClientTls::load(ca, None).map_err(|error| failed(error.to_string()))?;
         }
-        match Tracing::with_options(config, &settings.trace_options, member_id) {
+        match Tracing::start(config, &settings.trace_options, member_id) {
             Err(error) if settings.trace_options.is_optional => {
                 tracing::warn!(%error, "failed to apply the OTEL_ variables, running without traces");
                 Ok(None)
@@ -83,7 +75,15 @@ impl Tracing {
         }
     }
 
-    fn with_options(config: &TracingConfig, options: &TraceOptions, member_id: u64) -> Result<Tracing, TracingError> {
+    /// Creates the exporter. The collector need not be reachable yet. Must be called within a tokio runtime.
+    ///
+    /// # Errors
+    /// Returns an error if the endpoint is not a URL, or if the certificates cannot be read.
+    pub(in crate::api) fn start(
+        config: &TracingConfig,
+        options: &TraceOptions,
+        member_id: u64,
+    ) -> Result<Tracing, TracingError> {
         let endpoint = options.endpoint.as_ref().unwrap_or(&config.endpoint);
         let failed = |what: String| TracingError { endpoint: config.endpoint.clone(), what };
         let collector = Collector::new(config, options).map_err(|error| failed(error.to_string()))?;

@@ -8,12 +8,15 @@ use tokio::{
 };
 
 use crate::{
-    api::{HttpListener, HttpOptions, HttpServer, Protocols, Serves, Tls, Tracing},
+    api::{ClientRequests, HttpListener, HttpServer, Protocols, Serves, Tls, Tracing},
     apply::{Alarms, Applier, ReplicatedState, fixture},
     auth::{AuthStore, SimpleTokens, Tokens},
     bolt,
+    client::tls::{Port, TlsError},
     clock::SystemClock,
-    config::{AUTH_TOKEN_TTL_DEFAULT, Config, Transport},
+    config::TlsFiles,
+    config::{AUTH_TOKEN_TTL_DEFAULT, Settings, Transport},
+    consensus::NoPeers,
     consensus::{Consensus, ConsensusOptions},
     disk::{RealDisk, sim::SimDisk},
     lease::Lessor,
@@ -47,6 +50,7 @@ pub(super) struct Member {
     pub(super) server: HttpServer,
     pub(super) metrics: Metrics,
     pub(super) address: SocketAddr,
+    pub(super) metrics_address: SocketAddr,
     state: ReplicatedState,
     tasks: BackgroundTasks,
     pub(super) consensus: Consensus,
@@ -70,8 +74,12 @@ impl Rest {
     }
 }
 
-fn config(dir: &std::path::Path) -> Config {
-    Config {
+pub(super) fn load_tls(files: TlsFiles) -> Result<Tls, TlsError> {
+    Tls::load(files, Default::default(), None, Port::Client, &Metrics::new())
+}
+
+fn config(dir: &std::path::Path) -> Settings {
+    Settings {
         data_dir: dir.to_owned(),
         advertise_client_urls: vec!["http://127.0.0.1:2379".into()],
         initial_cluster: [("default".into(), vec!["http://127.0.0.1:2380".into()])].into(),
@@ -111,9 +119,10 @@ impl Member {
             compaction_reads_wait: config.compaction_reads_wait,
             ..StoreOptions::default()
         };
-        let (store, _) = Store::open(db, store_options, &metrics).unwrap();
+        let (store, _) = Store::open(db, None, store_options, &metrics).unwrap();
         let hub_options = HubOptions {
             stream_bytes_max: 1 << 20,
+            borrowed_bytes_max: 0,
             progress_interval: config.watch_progress_notify_interval,
             catch_up_revisions_max: 100,
             catch_up_bytes_max: 1 << 20,
@@ -130,25 +139,26 @@ impl Member {
         let log_disk = SimDisk::default();
         let log = Arc::new(log_disk.clone());
         let consensus_options = ConsensusOptions::new(&config, &state.members, dir.path().join("wal"));
-        let consensus = Consensus::start(consensus_options, log, state.store.clone(), applier, &metrics).await.unwrap();
-        let services = Services::new(&config, state.clone(), consensus.clone(), &metrics);
+        let consensus =
+            Consensus::start(Arc::new(NoPeers), consensus_options, log, state.store.clone(), applier, &metrics)
+                .await
+                .unwrap();
+        let services = Services::new(&config, state.clone(), consensus.clone(), None, &metrics);
         let tasks = BackgroundTasks::start(&config, &services);
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let options = HttpOptions {
-            request_bytes_max: config.request_bytes_max,
-            connections_max,
-            transport,
-            request_log: config.request_log,
-            tracing,
-            tls,
-        };
-        let protocols = if options.tls.is_some() { Protocols::Tls } else { Protocols::Plain };
-        let listener = HttpListener { socket: listener.into(), protocols, serves: Serves::Everything };
+        let protocols = if tls.is_some() { Protocols::Tls } else { Protocols::Plain };
+        let requests = ClientRequests::All;
+        let listener = HttpListener { socket: listener.into(), protocols, serves: Serves::Everything, requests };
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let metrics_address = socket.local_addr().unwrap();
         let metrics_listener =
-            HttpListener { socket: socket.into(), protocols: Protocols::Plain, serves: Serves::Metrics };
-        let server = HttpServer::start(vec![listener, metrics_listener], options, services, metrics.clone()).unwrap();
-        Member { address: server.addresses()[0], server, metrics, state, tasks, consensus, log_disk, _dir: dir }
+            HttpListener { socket: socket.into(), protocols: Protocols::Plain, serves: Serves::Metrics, requests };
+        let config = Settings { connections_max, is_connections_max_given: true, transport, ..config };
+        let server =
+            HttpServer::start(vec![listener, metrics_listener], &config, tls, tracing, services, metrics.clone())
+                .unwrap();
+        let address = server.addresses()[0];
+        Member { address, metrics_address, server, metrics, state, tasks, consensus, log_disk, _dir: dir }
     }
 
     pub(super) fn store(&self) -> Store {
@@ -174,7 +184,7 @@ impl Member {
 
     /// Connects to the listener that serves metrics only.
     pub(super) async fn connect_metrics(&self) -> Client {
-        connect(self.server.metrics_addresses()[0]).await
+        connect(self.metrics_address).await
     }
 
     /// Sends a POST request on a new connection.
@@ -220,7 +230,7 @@ async fn connect(address: SocketAddr) -> Client {
     Client { stream: BufReader::new(TcpStream::connect(address).await.unwrap()) }
 }
 
-fn peer(config: &Config) -> Peer {
+fn peer(config: &Settings) -> Peer {
     Peer {
         id: 11,
         name: config.name.clone(),

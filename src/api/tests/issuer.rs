@@ -8,7 +8,10 @@ use hyper_util::{rt::TokioIo, service::TowerToHyperService};
 use serde_json::json;
 use tokio::net::TcpListener;
 
-use super::tls::{Authority, files};
+use super::{
+    harness::load_tls,
+    tls::{Authority, files},
+};
 use crate::{api::Tls, config::OidcConfig, features::oidc::issuer::load_keys};
 
 fn config(issuer: String) -> OidcConfig {
@@ -40,7 +43,7 @@ async fn a_new_ca_and_a_new_token_take_effect() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("new"));
     let (files, ca, token) = (files(dir.path()), dir.path().join("ca"), dir.path().join("token"));
     authority.sign("issuer").write(&files);
-    let url = start_issuer(Arc::new(Tls::load(files).unwrap())).await;
+    let url = start_issuer(Arc::new(load_tls(files).unwrap())).await;
     let config = OidcConfig { ca_file: Some(ca.clone()), token_file: Some(token.clone()), ..config(url) };
     let error = async || load_keys(config.clone()).await.err();
 

@@ -119,7 +119,7 @@ async fn counts_connections_of_both_listeners_separately() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_listeners_support_http2() {
     let member = Member::start().await;
-    let stream = tokio::net::TcpStream::connect(member.server.metrics_addresses()[0]).await.unwrap();
+    let stream = tokio::net::TcpStream::connect(member.metrics_address).await.unwrap();
     let io = hyper_util::rt::TokioIo::new(stream);
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(hyper_util::rt::TokioExecutor::new(), io).await.unwrap();

@@ -10,7 +10,7 @@ fn write_at(member: &Member, millis: Option<u64>) {
     let store = member.store();
     store.set_stamp(millis.map(|millis| Stamp { millis, user: "".into() }));
     let mut write = store.write();
-    write.put(Bytes::from("key"), Bytes::new(), 0, false).unwrap();
+    write.put(Bytes::from("key"), Bytes::new(), 0).unwrap();
     write.end();
 }
 

@@ -20,7 +20,7 @@ use tokio_rustls::{
     },
 };
 
-use super::harness::{Member, MemberOptions};
+use super::harness::{Member, MemberOptions, load_tls};
 use crate::{
     api::{
         Tls,
@@ -145,7 +145,7 @@ async fn requires_client_certificates_and_reads_their_names() {
     let files = TlsFiles { trusted_ca: Some(dir.path().join("ca.pem")), ..files(dir.path()) };
     authority.sign("server").write(&files);
     fs::write(dir.path().join("ca.pem"), authority.0.pem()).unwrap();
-    let tls = Arc::new(Tls::load(files).unwrap());
+    let tls = Arc::new(load_tls(files).unwrap());
 
     let alice = authority.sign("alice");
     let (_, name) = shake(&tls, connector(&authority, Some(&alice), "h2")).await.unwrap();
@@ -175,7 +175,7 @@ async fn enforces_the_lowest_tls_version() {
     let files = files(dir.path());
     authority.sign("server").write(&files);
     for (min_version, speaks_12) in [(TlsVersion::Tls12, true), (TlsVersion::Tls13, false)] {
-        let tls = Arc::new(Tls::load(TlsFiles { min_version, ..files.clone() }).unwrap());
+        let tls = Arc::new(load_tls(TlsFiles { min_version, ..files.clone() }).unwrap());
         let old = connector_of(&authority, None, "h2", &[&TLS12]);
         assert_eq!(shake(&tls, old).await.is_ok(), speaks_12);
         shake(&tls, connector_of(&authority, None, "h2", &[&TLS13])).await.unwrap();
@@ -188,7 +188,7 @@ async fn limits_the_time_for_a_handshake() {
     let dir = tempfile::tempdir().unwrap();
     let files = files(dir.path());
     Authority::new("ours").sign("server").write(&files);
-    let tls = Arc::new(Tls::load(files).unwrap());
+    let tls = Arc::new(load_tls(files).unwrap());
     let (mut client, server) = tokio::io::duplex(1024);
     // The beginning of a record whose rest never arrives.
     client.write_all(&[22, 3, 1, 1, 0, 1]).await.unwrap();
@@ -206,7 +206,7 @@ async fn reloads_changed_certificates_if_they_are_valid() {
     let files = files(dir.path());
     let (first, second) = (authority.sign("first"), authority.sign("second"));
     first.write(&files);
-    let tls = Arc::new(Tls::load(files.clone()).unwrap());
+    let tls = Arc::new(load_tls(files.clone()).unwrap());
     let shown = async || shake(&tls, connector(&authority, None, "h2")).await.unwrap().0;
     assert_eq!(shown().await, first.der());
 
@@ -227,7 +227,7 @@ fn names_the_problem_of_invalid_files() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new("ours");
     let files = files(dir.path());
-    let error = || Tls::load(files.clone()).unwrap_err().to_string();
+    let error = || load_tls(files.clone()).unwrap_err().to_string();
     assert!(error().contains("cert.pem: No such file"), "{}", error());
     fs::write(&files.cert, "nothing of use").unwrap();
     assert!(error().contains("cert.pem: holds no certificate"), "{}", error());
@@ -235,7 +235,7 @@ fn names_the_problem_of_invalid_files() {
     assert!(error().contains("cert.pem: bad PEM"), "{}", error());
     let identity = authority.sign("server");
     identity.write(&files);
-    Tls::load(files.clone()).unwrap();
+    load_tls(files.clone()).unwrap();
     fs::write(&files.key, identity.certificate.pem()).unwrap();
     assert!(error().contains("key.pem: holds no private key"), "{}", error());
     fs::write(&files.key, authority.sign("other").key.serialize_pem()).unwrap();
@@ -244,7 +244,7 @@ fn names_the_problem_of_invalid_files() {
     assert!(error().contains("cert.pem: the first certificate cannot be read"), "{}", error());
     identity.write(&files);
     let with_ca = TlsFiles { trusted_ca: Some(dir.path().join("ca.pem")), ..files.clone() };
-    let error = Tls::load(with_ca).unwrap_err().to_string();
+    let error = load_tls(with_ca).unwrap_err().to_string();
     assert!(error.contains("ca.pem: No such file"), "{error}");
 }
 
@@ -254,7 +254,7 @@ async fn serves_the_api_over_tls() {
     let authority = Authority::new("ours");
     let files = files(dir.path());
     authority.sign("server").write(&files);
-    let member = Member::with(MemberOptions { tls: Some(Tls::load(files).unwrap()), ..Default::default() }).await;
+    let member = Member::with(MemberOptions { tls: Some(load_tls(files).unwrap()), ..Default::default() }).await;
 
     let stream = tokio::net::TcpStream::connect(member.address).await.unwrap();
     let localhost = ServerName::try_from("localhost").unwrap();
@@ -290,7 +290,7 @@ async fn another_origin_reads_no_keys_with_the_certificate_of_the_browser() {
     let files = TlsFiles { trusted_ca: Some(dir.path().join("ca.pem")), ..files(dir.path()) };
     authority.write(&dir.path().join("ca.pem"));
     authority.sign("server").write(&files);
-    let member = Member::with(MemberOptions { tls: Some(Tls::load(files).unwrap()), ..Default::default() }).await;
+    let member = Member::with(MemberOptions { tls: Some(load_tls(files).unwrap()), ..Default::default() }).await;
     let upgrade =
         "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAA\r\n";
     for name in ["alice", ""] {

@@ -13,13 +13,10 @@ use prost::Message as _;
 use tokio::sync::Notify;
 
 use super::{
-    harness::{Member, MemberOptions},
+    harness::{Member, MemberOptions, load_tls},
     tls::{Authority, files},
 };
-use crate::{
-    api::{Tls, Tracing},
-    config::TracingConfig,
-};
+use crate::{api::Tracing, config::TracingConfig};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "b7ad6b7169203331";
@@ -72,7 +69,7 @@ async fn member(collector: SocketAddr, samples_per_million: u32) -> Member {
 
 async fn member_of(endpoint: String, trusted_ca: Option<PathBuf>, samples_per_million: u32) -> Member {
     let config = TracingConfig { endpoint, trusted_ca, service_name: "kv".into(), samples_per_million };
-    let tracing = Tracing::start(&config, 11).unwrap();
+    let tracing = Tracing::start(&config, &Default::default(), 11).unwrap();
     Member::with(MemberOptions { tracing: Some(tracing), ..Default::default() }).await
 }
 
@@ -156,7 +153,7 @@ async fn verifies_the_certificate_of_the_collector() {
     authority.sign("collector").write(&files);
     authority.write(&ours);
     other.write(&others);
-    let tls = Arc::new(Tls::load(files).unwrap());
+    let tls = Arc::new(load_tls(files).unwrap());
     for (trusted, spans) in [(ours, 5), (others, 0)] {
         let collector = Collector::default();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

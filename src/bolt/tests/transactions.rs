@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
+use crate::bolt::cursor::Pair;
 
 #[test]
 fn moves_an_inline_bucket_to_a_page_when_it_grows() {

@@ -3,18 +3,12 @@
 use std::ffi::OsString;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
-use thiserror::Error;
 
 use super::{config_sources, flags::ServeFlags};
 use crate::{
     cli::{Cli, checked_config, help},
-    config::{Config, Settings},
+    config::{InvalidFlags, Settings},
 };
-
-/// The reason why [`Settings::from_flags`] failed. Its text names the flag, or the line of the configuration file.
-#[derive(Clone, Debug, Error)]
-#[error("{0}")]
-pub struct InvalidFlags(String);
 
 impl InvalidFlags {
     fn new(error: impl ToString) -> InvalidFlags {
@@ -33,8 +27,7 @@ impl Settings {
     /// use revgate::config::Settings;
     ///
     /// let settings = Settings::from_flags(["--name", "a", "--listen-client-urls=http://127.0.0.1:0"])?;
-    /// assert_eq!(settings.name, "a");
-    /// # Ok::<(), revgate::cli::InvalidFlags>(())
+    /// # Ok::<(), revgate::config::InvalidFlags>(())
     /// ```
     ///
     /// # Errors
@@ -52,24 +45,5 @@ impl Settings {
             ));
         }
         checked_config(&flags, &merged).map_err(InvalidFlags)
-    }
-}
-
-impl Config {
-    /// Like [`Settings::from_flags`], for the flags that a `Config` has fields for.
-    ///
-    /// # Errors
-    /// As for [`Settings::from_flags`]. A flag that a `Config` cannot hold is refused, so that it is never ignored.
-    pub fn from_flags(flags: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Config, InvalidFlags> {
-        let mut settings = Settings::from_flags(flags)?;
-        if let Some(error) = settings.first_start_errors.pop() {
-            return Err(InvalidFlags(error));
-        }
-        // A `Config` holds the number.
-        settings.is_connections_max_given = false;
-        if settings != settings.config.clone().into() {
-            return Err(InvalidFlags::new("a Config has no field for some of these flags: use Settings::from_flags"));
-        }
-        Ok(settings.config)
     }
 }

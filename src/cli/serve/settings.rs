@@ -1,4 +1,4 @@
-//! Converts flags to a [`Config`]. Invalid values fail with the name of the flag and the allowed values.
+//! Converts flags to a [`Settings`]. Invalid values fail with the name of the flag and the allowed values.
 
 mod backup;
 mod follow;
@@ -15,7 +15,7 @@ use std::{ops::RangeInclusive, time::Duration};
 use thiserror::Error;
 
 use crate::config::{
-    AUTH_TOKEN_TTL_DEFAULT, AutoCompaction, Config, IntegrityConfig, ListenAddress, ListenUrl, QUOTA_DEFAULT_BYTES,
+    AUTH_TOKEN_TTL_DEFAULT, AutoCompaction, IntegrityConfig, ListenAddress, ListenUrl, QUOTA_DEFAULT_BYTES,
     RootPassword, Settings, SlowRequestLog, TraceOptions,
 };
 
@@ -66,14 +66,15 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
     let client_urls = [&listen_client_urls[..], &listen_client_http_urls].concat();
     let simple_ttl_secs = or_default(flags.auth_token_ttl, AUTH_TOKEN_TTL_DEFAULT.as_secs());
     let simple_ttl_secs = within("auth-token-ttl", simple_ttl_secs, 1..=31_536_000)?;
-    let config = Config {
+    let (client_policy, peer_policy) = tls::policies(flags)?;
+    let settings = Settings {
         name: flags.name.clone(),
         data_dir: flags.data_dir.clone(),
-        transport: transport::transport(flags, &client_urls, &listen_metrics_urls)?,
+        transport: transport::transport(flags, &client_urls, &listen_metrics_urls, client_policy)?,
         listen_client_urls,
         listen_metrics_urls,
         advertise_client_urls: advertise_client_urls.map_err(flag("advertise-client-urls"))?.unwrap_or_default(),
-        peers: transport::peers(flags)?,
+        peers: transport::peers(flags, peer_policy)?,
         initial_cluster,
         initial_cluster_token: flags.initial_cluster_token.clone(),
         snapshot_count: within(
@@ -118,9 +119,6 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         auth_tokens: auth_token::parse(&flags.auth_token, simple_ttl_secs).map_err(flag("auth-token"))?,
         bcrypt_cost: within("bcrypt-cost", or_default(flags.bcrypt_cost, BCRYPT_COST_DEFAULT), 4..=31)?,
         drain_timeout: flags.drain_timeout,
-    };
-    Ok(Settings {
-        config,
         wal_dir: flags.wal_dir.clone(),
         first_start_errors: first_start_error.iter().map(ToString::to_string).collect(),
         listen_client_http_urls,
@@ -129,7 +127,6 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         skips_syncs: flags.unsafe_no_fsync,
         skips_quorum_check: !flags.strict_reconfig_check,
         is_named_etcd: false,
-        tls: tls::policies(flags)?,
         integrity: integrity(flags)?,
         backup: backup::backup(&flags.backup)?,
         follow: follow::follow(&flags.follow)?,
@@ -142,11 +139,7 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         serves_hooks: flags.peer_hooks,
         publishes_prefixes: flags.metrics_prefix_names,
         compacts_before_full: flags.compact_before_full,
-    })
-    .and_then(with_safe_access)
-}
-
-fn with_safe_access(settings: Settings) -> Result<Settings, FlagError> {
+    };
     if settings.serves_hooks && !settings.verifies_peers() {
         return invalid("peer-hooks", "needs --peer-trusted-ca-file, and https in all --listen-peer-urls");
     }
@@ -254,7 +247,7 @@ fn check_elections(flags: &ServeFlags) -> Result<(), FlagError> {
 
 /// Checks that a member with the cluster state `existing` has data or lists other members. A wrong data directory must
 /// not start a new, empty cluster.
-pub(in crate::cli) fn check_existing(flags: &ServeFlags, config: &Config) -> Result<(), FlagError> {
+pub(in crate::cli) fn check_existing(flags: &ServeFlags, config: &Settings) -> Result<(), FlagError> {
     let is_alone = config.initial_cluster.len() == 1;
     if flags.initial_cluster_state == ClusterState::Existing && is_alone && !has_data(&flags.data_dir) {
         let problem = format!(

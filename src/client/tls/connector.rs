@@ -28,7 +28,7 @@ const PROTOCOL: &[u8] = b"http/1.1";
 
 /// TLS settings of a client: the authorities that it trusts, and its own certificate.
 #[derive(Clone)]
-pub struct ClientTls {
+pub(crate) struct ClientTls {
     connector: TlsConnector,
     /// File with the trusted authorities; `None` for those of the system.
     ca: Option<PathBuf>,
@@ -43,7 +43,7 @@ impl ClientTls {
     ///
     /// # Errors
     /// Returns an error if a file cannot be read or does not contain valid certificates or a valid key.
-    pub fn load(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<ClientTls, TlsError> {
+    pub(crate) fn load(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<ClientTls, TlsError> {
         let trust = Trust { authorities: authorities(ca)?, revocations: None };
         ClientTls::new((Some(trust), Some(ca)), identity, TlsVersion::default(), &TlsPolicy::default())
     }
@@ -163,7 +163,7 @@ impl ClientTls {
     ///
     /// # Errors
     /// Returns an error if `host` is malformed, if the certificate is not valid for it, or if the handshake fails.
-    pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
         let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         self.connector.connect(name, stream).await

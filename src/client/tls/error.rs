@@ -6,8 +6,7 @@ use thiserror::Error;
 
 /// An error in the certificates or keys for TLS.
 #[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum TlsError {
+pub(crate) enum TlsError {
     /// A file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
     Read {

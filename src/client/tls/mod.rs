@@ -31,7 +31,7 @@ use tokio_rustls::rustls::{
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use self::pem::{certificates, content, private_key};
-pub use self::{connector::ClientTls, error::TlsError};
+pub(crate) use self::{connector::ClientTls, error::TlsError};
 pub(crate) use self::{
     path::Authorities,
     revocation::{Revocable, RevocationList},

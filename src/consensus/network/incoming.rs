@@ -39,7 +39,7 @@ const DONE: Response = Response::Done(pb::Empty {});
 
 impl Consensus {
     /// Executes a control request. For a forwarded batch, an error guarantees that it was not appended to any log.
-    pub async fn receive_control(&self, request: Request) -> Result<Response, ApiError> {
+    pub(crate) async fn receive_control(&self, request: Request) -> Result<Response, ApiError> {
         let member = &self.inner.member;
         let faults = self.inner.store.faults();
         let vote = |result: Result<_, _>| result.map(wire::write_vote_response);
@@ -111,7 +111,7 @@ impl Consensus {
     }
 
     /// Appends the entries of the leader. Ends the stream at the first request that this member cannot accept.
-    pub fn receive_entries(
+    pub(crate) fn receive_entries(
         &self,
         requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
     ) -> BoxStream<'static, pb::AppendResponse> {
@@ -212,7 +212,7 @@ impl Consensus {
     }
 
     /// Stores a part of a snapshot. Installs the snapshot after the last part.
-    pub async fn receive_snapshot(&self, chunk: pb::SnapshotChunk) -> pb::SnapshotResponse {
+    pub(crate) async fn receive_snapshot(&self, chunk: pb::SnapshotChunk) -> pb::SnapshotResponse {
         let outcome = self.receive_chunk(chunk).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to receive a snapshot");
             Outcome::Failed(error.to_string())

@@ -2,11 +2,7 @@
 
 use std::{fmt::Debug, future::ready};
 
-use futures_util::{
-    TryStreamExt as _,
-    future::BoxFuture,
-    stream::{self, BoxStream},
-};
+use futures_util::{TryStreamExt as _, future::BoxFuture, stream::BoxStream};
 use thiserror::Error;
 
 use crate::proto::{
@@ -22,7 +18,7 @@ pub(crate) const CONTROL_BYTES_MAX: usize = 16 << 10;
 
 /// A failed call to another member.
 #[derive(Clone, Debug, Error)]
-pub enum PeerError {
+pub(crate) enum PeerError {
     /// The request has certainly not reached the member.
     #[error("{0}")]
     NotSent(String),
@@ -32,13 +28,13 @@ pub enum PeerError {
 }
 
 /// An in-flight call to another member. Dropping it cancels the call.
-pub type PeerCall<T> = BoxFuture<'static, Result<T, PeerError>>;
+pub(crate) type PeerCall<T> = BoxFuture<'static, Result<T, PeerError>>;
 
 /// A response, and for a conflict some positions in the follower's log, which shorten the leader's search.
 pub(crate) type HintedResponse = (AppendResponse, Option<Vec<Position>>);
 
 /// Sends requests to the member with the id `to`. A transport never repeats a request, and sets no deadlines.
-pub trait Transport: Debug + Send + Sync + 'static {
+pub(crate) trait Transport: Debug + Send + Sync + 'static {
     /// Sends a request that must not wait behind log entries or snapshots.
     fn control(&self, to: u64, request: ControlRequest) -> PeerCall<ControlResponse>;
 
@@ -59,7 +55,6 @@ pub trait Transport: Debug + Send + Sync + 'static {
     }
 
     /// Like [`replicate`](Self::replicate). The member first compares its log with these samples of the leader's.
-    #[doc(hidden)]
     fn replicate_with_samples(
         &self,
         to: u64,
@@ -107,28 +102,6 @@ pub trait Transport: Debug + Send + Sync + 'static {
     fn reconnect(&self, _to: u64) {}
 }
 
-/// The transport of a cluster with a single voter.
-#[derive(Debug)]
-pub(in crate::consensus) struct NoPeers;
-
-fn no_peer<T: Send + 'static>() -> PeerCall<T> {
+pub(super) fn no_peer<T: Send + 'static>() -> PeerCall<T> {
     Box::pin(ready(Err(PeerError::NotSent("this member was started without peers".into()))))
-}
-
-impl Transport for NoPeers {
-    fn control(&self, _: u64, _: ControlRequest) -> PeerCall<ControlResponse> {
-        no_peer()
-    }
-
-    fn append(
-        &self,
-        _: u64,
-        _: BoxStream<'static, AppendRequest>,
-    ) -> BoxStream<'static, Result<AppendResponse, PeerError>> {
-        Box::pin(stream::once(no_peer()))
-    }
-
-    fn snapshot(&self, _: u64, _: SnapshotChunk) -> PeerCall<SnapshotResponse> {
-        no_peer()
-    }
 }

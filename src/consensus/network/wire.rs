@@ -103,7 +103,7 @@ pub(super) fn read_vote_response(response: pb::VoteResponse) -> VoteResponse<Typ
 }
 
 /// Returns a response that tells another member that its request was refused and had no effect.
-pub fn refusal(error: ApiError) -> Response {
+pub(crate) fn refusal(error: ApiError) -> Response {
     let (reason, detail) = match error {
         ApiError::NotLeader => (Reason::NotLeader, String::new()),
         ApiError::TooManyRequests => (Reason::TooManyRequests, String::new()),
@@ -115,7 +115,7 @@ pub fn refusal(error: ApiError) -> Response {
 }
 
 /// Returns the error for a request that the leader has refused.
-pub fn read_refusal(refusal: &pb::Refusal) -> ApiError {
+pub(crate) fn read_refusal(refusal: &pb::Refusal) -> ApiError {
     match refusal.reason() {
         Reason::NotLeader => ApiError::NotLeader,
         Reason::TooManyRequests => ApiError::TooManyRequests,

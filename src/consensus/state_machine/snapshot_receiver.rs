@@ -166,7 +166,7 @@ impl SnapshotReceiver {
 
     fn load(&self, name: IncomingName, keys: Option<ArrivingKeys>) -> io::Result<Snapshot> {
         let started = Instant::now();
-        let mut file = self.store.open_arrived(&*self.disk, &name.path, keys).map_err(io::Error::other)?;
+        let mut file = self.store.open_replacement(&*self.disk, &name.path, keys).map_err(io::Error::other)?;
         tracing::info!(is_read_again = file.is_read_again, took = ?started.elapsed(), "verified the snapshot");
         file.allocate_reserve(self.store.space().data(|data| data.reserve_bytes()))?;
         let meta = snapshot_meta(&file.bucket_pairs(buckets::META).map_err(io::Error::other)?, file.position())?;

@@ -11,6 +11,7 @@ use crate::{
         Applier, ReplicatedState,
         fixture::{command, config, put, try_open_state},
     },
+    consensus::NoPeers,
     consensus::{Consensus, ConsensusOptions},
     disk::{
         Disk, RealDisk,
@@ -98,7 +99,7 @@ impl Member {
             wals_max: 0,
             ..options(dir)
         };
-        match Consensus::start(options, disk, state.store.clone(), applier, &metrics).await {
+        match Consensus::start(Arc::new(NoPeers), options, disk, state.store.clone(), applier, &metrics).await {
             Ok(consensus) => Ok(Member { consensus, state }),
             Err(error) => {
                 state.hub.close();

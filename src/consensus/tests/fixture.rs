@@ -9,6 +9,7 @@ use crate::{
         Applied, Applier, ReplicatedState,
         fixture::{CLUSTER_ID, MEMBER_ID, command, config, open_state},
     },
+    consensus::NoPeers,
     consensus::{Consensus, ConsensusError, ConsensusOptions},
     disk::sim::SimDisk,
     error::ApiError,
@@ -127,6 +128,8 @@ async fn launch(
     let applier = Applier::new(state.clone(), &config(-1), metrics);
     let mut options = options(dir);
     adjust(&mut options);
-    let started = Consensus::start(options, Arc::new(disk.clone()), state.store.clone(), applier, metrics).await;
+    let started =
+        Consensus::start(Arc::new(NoPeers), options, Arc::new(disk.clone()), state.store.clone(), applier, metrics)
+            .await;
     (started, state, file_disk)
 }

@@ -22,7 +22,8 @@ use crate::{
     members::NewMember,
     metrics::Metrics,
     mvcc::LogPosition,
-    wal::{Options, Wal},
+    space::SpaceAccount,
+    wal::{Options, Wal, Wanted},
 };
 
 /// A minimal state machine. The suite tests only the log.
@@ -90,7 +91,16 @@ impl StoreBuilder<TypeConfig, LogStore, Positions, TempDir> for TempLogs {
         let dir = tempfile::tempdir().unwrap();
         let metrics = Metrics::new();
         let options = Options { segment_bytes: 64 * 1024, ..Options::default() };
-        let (wal, recovered) = Wal::open(Arc::new(RealDisk), dir.path(), b"suite", 1, options, &metrics).unwrap();
+        let (wal, recovered) = Wal::open(
+            Arc::new(RealDisk),
+            dir.path(),
+            b"suite",
+            Wanted::all_from(1),
+            options,
+            SpaceAccount::new(&metrics),
+            &metrics,
+        )
+        .unwrap();
         let durable = DurableLog::new(Box::new(drop));
         let log = LogStore::new(
             wal,

@@ -11,7 +11,7 @@ use crate::{
         Applied,
         fixture::{CLUSTER_ID, MEMBER_ID, put},
     },
-    consensus::{ConsensusError, ConsensusOptions, Status},
+    consensus::{ConsensusError, ConsensusOptions, handle::Status},
     disk::sim::{Call, EIO, Failure, Fault},
     error::ApiError,
     mvcc::LogPosition,

@@ -8,7 +8,7 @@ use super::super::{KeyValueRef, Revision, buckets};
 
 /// A consistency check of buckets `key` and `meta`.
 #[derive(Debug, Default)]
-pub struct KeyAudit {
+pub(crate) struct KeyAudit {
     /// State of each key after its last change.
     keys: HashMap<Box<[u8]>, Last>,
     scheduled: Option<i64>,
@@ -28,7 +28,7 @@ impl KeyAudit {
     /// # Errors
     ///
     /// Returns a description of the problem if the pair is inconsistent.
-    pub fn check_pair(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), String> {
+    pub(crate) fn check_pair(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), String> {
         match bucket {
             buckets::KEY => self.check_change(key, value),
             buckets::META => self.check_meta(key, value),
@@ -41,7 +41,7 @@ impl KeyAudit {
     /// # Errors
     ///
     /// Returns a description of the problem if the compaction marks are inconsistent.
-    pub fn finish(&self) -> Result<(), String> {
+    pub(crate) fn finish(&self) -> Result<(), String> {
         match (self.finished, self.scheduled) {
             (Some(finished), Some(scheduled)) if finished > scheduled => Err(format!(
                 "bucket meta: finished compaction {finished} is newer than the last scheduled one, {scheduled}"

@@ -8,7 +8,7 @@ pub(super) mod source_file;
 mod status;
 mod usage;
 
-pub use audit::KeyAudit;
-pub use new_member::{JumpPlan, RevisionBump, check_jump, prepare_new_member, reset_log_position};
-pub use status::{FileStatus, file_status};
-pub use usage::{KeyUsage, SpaceUsage};
+pub(crate) use audit::KeyAudit;
+pub(crate) use new_member::{JumpPlan, RevisionBump, check_jump, prepare_new_member, reset_log_position};
+pub(crate) use status::{FileStatus, file_status};
+pub(crate) use usage::{KeyUsage, SpaceUsage};

@@ -18,7 +18,7 @@ const CONF_STATE: &[u8] = b"confState";
 
 /// The way in which a restored store avoids revisions that clients have seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JumpPlan {
+pub(crate) enum JumpPlan {
     /// The store continues with the next revision.
     Keep,
     /// The first leader chooses the jump.
@@ -32,15 +32,15 @@ pub enum JumpPlan {
 
 /// Newest revision of a file before and after it was prepared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RevisionBump {
+pub(crate) struct RevisionBump {
     /// Newest revision before.
-    pub before: i64,
+    pub(crate) before: i64,
     /// Newest revision now.
-    pub after: i64,
+    pub(crate) after: i64,
 }
 
 /// Prepares the file for a new member, in one commit. Keeps the alarms.
-pub fn prepare_new_member(db: &bolt::Db, plan: JumpPlan) -> Result<RevisionBump, MvccError> {
+pub(crate) fn prepare_new_member(db: &bolt::Db, plan: JumpPlan) -> Result<RevisionBump, MvccError> {
     restore::prepare(db)?;
     let tx = db.read()?;
     let revisions = check_jump(&tx, plan)?;
@@ -83,7 +83,7 @@ pub fn prepare_new_member(db: &bolt::Db, plan: JumpPlan) -> Result<RevisionBump,
 
 /// Sets the log position of the file to [`LogPosition::RESTORED`]. The new log begins after this position, so it lacks
 /// the first entry. A member that joins later therefore cannot build its data from the log alone.
-pub fn reset_log_position(tx: &mut bolt::WriteTx) -> Result<(), bolt::BoltError> {
+pub(crate) fn reset_log_position(tx: &mut bolt::WriteTx) -> Result<(), bolt::BoltError> {
     let LogPosition { term, index } = LogPosition::RESTORED;
     tx.put(buckets::META, buckets::CONSISTENT_INDEX, &index.to_be_bytes())?;
     tx.put(buckets::META, buckets::TERM, &term.to_be_bytes())
@@ -91,7 +91,7 @@ pub fn reset_log_position(tx: &mut bolt::WriteTx) -> Result<(), bolt::BoltError>
 
 /// Returns the newest revision before and after a bump. Refuses a jump that would leave too few revisions for later
 /// writes.
-pub fn check_jump(tx: &bolt::ReadTx, plan: JumpPlan) -> Result<RevisionBump, MvccError> {
+pub(crate) fn check_jump(tx: &bolt::ReadTx, plan: JumpPlan) -> Result<RevisionBump, MvccError> {
     let before = restore::newest_revision(tx)?;
     let revisions = match plan {
         JumpPlan::AtStart { above }

@@ -7,21 +7,21 @@ use crate::bolt;
 
 /// Summary of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FileStatus {
+pub(crate) struct FileStatus {
     /// CRC-32C of all buckets in order: the name of each bucket, followed by its keys and values.
-    pub hash: u32,
+    pub(crate) hash: u32,
     /// Newest revision in bucket `key`; 0 if the bucket is empty.
-    pub revision: i64,
+    pub(crate) revision: i64,
     /// Number of keys that exist at this revision.
-    pub total_keys: u64,
+    pub(crate) total_keys: u64,
     /// Size of all pages that were ever used, in bytes.
-    pub total_bytes: u64,
+    pub(crate) total_bytes: u64,
     /// Storage version in bucket `meta`; empty if there is none, as before etcd 3.6.
-    pub version: String,
+    pub(crate) version: String,
 }
 
 /// Reads the whole file and returns its summary. Needs memory for every existing key.
-pub fn file_status(tx: &bolt::ReadTx) -> Result<FileStatus, MvccError> {
+pub(crate) fn file_status(tx: &bolt::ReadTx) -> Result<FileStatus, MvccError> {
     let (mut hash, mut revision) = (0, 0);
     let mut live: HashSet<Box<[u8]>> = HashSet::new();
     let mut names = tx.root().cursor();

@@ -17,20 +17,20 @@ const SHOWN_NAME_BYTES_MAX: usize = 1_024;
 
 /// The space used by a key, or by all keys with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyUsage {
+pub(crate) struct KeyUsage {
     /// The key, truncated to 1,024 bytes, or the prefix. A prefix ends with `/`; it is empty for keys without a path.
-    pub name: Vec<u8>,
+    pub(crate) name: Vec<u8>,
     /// Size of all revisions in the file, in bytes, with keys and values as stored.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Number of revisions in the file.
-    pub revisions: u64,
+    pub(crate) revisions: u64,
     /// Size of the newest value of the key, in bytes; 0 for a deleted key or a prefix.
-    pub newest_value_bytes: u64,
+    pub(crate) newest_value_bytes: u64,
 }
 
 /// A collector that sums up the space used by keys and prefixes.
 #[derive(Debug)]
-pub struct SpaceUsage {
+pub(crate) struct SpaceUsage {
     reported_max: usize,
     prefix_depth: usize,
     keys: Largest,
@@ -47,12 +47,12 @@ struct Largest {
 impl SpaceUsage {
     /// Creates a collector that reports up to `reported_max` keys and prefixes. A prefix ends with the `prefix_depth`th
     /// `/`, not counting one at the start of the key.
-    pub fn new(reported_max: usize, prefix_depth: usize) -> SpaceUsage {
+    pub(crate) fn new(reported_max: usize, prefix_depth: usize) -> SpaceUsage {
         SpaceUsage { reported_max, prefix_depth, keys: Largest::default(), prefixes: Largest::default() }
     }
 
     /// Adds a pair of bucket `key`.
-    pub fn add(&mut self, name: &[u8], encoded: &[u8]) -> Result<(), MvccError> {
+    pub(crate) fn add(&mut self, name: &[u8], encoded: &[u8]) -> Result<(), MvccError> {
         let (revision, tombstone) = Revision::decode(name).ok_or_else(|| MvccError::misnamed(name))?;
         let kv = KeyValueRef::decode_at(revision, encoded)?;
         let bytes = (name.len() + encoded.len()) as u64;
@@ -65,22 +65,22 @@ impl SpaceUsage {
     }
 
     /// Returns the largest keys, by the size of all their revisions.
-    pub fn keys(&self) -> Vec<KeyUsage> {
+    pub(crate) fn keys(&self) -> Vec<KeyUsage> {
         self.keys.sorted(self.reported_max, |usage| usage.bytes)
     }
 
     /// Returns the keys with the largest newest values.
-    pub fn newest_values(&self) -> Vec<KeyUsage> {
+    pub(crate) fn newest_values(&self) -> Vec<KeyUsage> {
         self.keys.sorted(self.reported_max, |usage| usage.newest_value_bytes)
     }
 
     /// Returns the largest prefixes.
-    pub fn prefixes(&self) -> Vec<KeyUsage> {
+    pub(crate) fn prefixes(&self) -> Vec<KeyUsage> {
         self.prefixes.sorted(self.reported_max, |usage| usage.bytes)
     }
 
     /// Returns the size of the largest key or prefix that was dropped, in bytes; 0 if none was dropped.
-    pub fn dropped_bytes(&self) -> u64 {
+    pub(crate) fn dropped_bytes(&self) -> u64 {
         self.keys.dropped_bytes.max(self.prefixes.dropped_bytes)
     }
 }

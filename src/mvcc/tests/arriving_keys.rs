@@ -43,7 +43,7 @@ impl Transfer {
     fn open(&self, bytes: &[u8], keys: Option<ArrivingKeys>) -> Result<((String, u64), bool), MvccError> {
         let path = self.dir.path().join("copy");
         fs::write(&path, bytes).unwrap();
-        let file = self.store.open_arrived(&RealDisk, &path, keys)?;
+        let file = self.store.open_replacement(&RealDisk, &path, keys)?;
         Ok(((describe(&file.contents), file.db.size_in_use_bytes()), file.is_read_again))
     }
 }

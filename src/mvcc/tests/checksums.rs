@@ -73,19 +73,17 @@ fn no_kind_of_read_returns_a_value_that_is_damaged_while_the_store_is_open() {
     assert_eq!(error, r#"damaged record at revision 302.0: key "key-300": the value does not match its checksum"#);
     assert_eq!(store.faults().damage().unwrap().what, error);
     let sorted = RangeQuery { target: SortTarget::Value, ..RangeQuery::all(everything()) };
-    let put = store.write().put("key-300".into(), "new".into(), 0, true).map(drop);
-    let delete = store.write().delete_range(&everything(), true).map(drop);
+    let in_txn = store.write().get(b"key-300").map(drop);
     let reads = [
         text(&store, 0).map(drop),
         read(&store, &sorted, 100).map(drop),
         changes(&store, 2).map(drop),
-        store.history(b"key-300", 9, 999).map(drop),
-        put,
-        delete,
+        store.history(b"key-300", i64::MAX, 9, 999).map(drop),
+        in_txn,
         snapshot(&store).map(drop),
         scrub(&store),
     ];
-    assert_eq!(reads.map(|read| read.is_err_and(|error| error.is_damage())), [true; 8]);
+    assert_eq!(reads.map(|read| read.is_err_and(|error| error.is_damage())), [true; 7]);
     assert_eq!(damaged_keys(&store), ["key-300"]);
     assert_eq!(store.find_damaged_keys(&|| false).unwrap().extent, DamageExtent::Values);
     assert_eq!(changes(&store, 303).unwrap().len(), 299);
@@ -212,9 +210,9 @@ fn a_defragmentation_and_a_snapshot_keep_the_checksums() {
     result.recv_timeout(RESULT_WAIT_MAX).unwrap().unwrap();
     let copy = dir.path().join("copy");
     fs::write(&copy, snapshot(&store).unwrap()).unwrap();
-    drop(store.open_replacement(&RealDisk, &copy).unwrap());
+    drop(store.open_replacement(&RealDisk, &copy, None).unwrap());
     damage(&copy, "value-555");
-    assert!(store.open_replacement(&RealDisk, &copy).is_err_and(|error| error.is_damage()));
+    assert!(store.open_replacement(&RealDisk, &copy, None).is_err_and(|error| error.is_damage()));
 }
 
 #[test]
@@ -322,7 +320,7 @@ fn a_digest_depends_on_the_whole_state_and_survives_a_restart() {
         put(&store, "key", old);
         put(&store, "key", current);
         delete(&store, "filler");
-        store.write().put("dropped".into(), "value".into(), 0, false).unwrap();
+        store.write().put("dropped".into(), "value".into(), 0).unwrap();
         [lease("a", Some("first")), lease("b", Some("b")), lease("a", Some(record)), lease("b", None)]
             .into_iter()
             .for_each(|write| store.stage(write));

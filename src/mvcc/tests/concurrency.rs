@@ -14,9 +14,9 @@ const ROUNDS: i64 = 300;
 /// state.
 fn write_round(store: &Store) -> i64 {
     let mut txn = store.write();
-    let value = Bytes::from((txn.base_revision() + 1).to_string());
+    let value = Bytes::from((txn.revision() + 1).to_string());
     for key in 0..KEYS {
-        txn.put(Bytes::from(format!("key{key:02}")), value.clone(), 0, false).unwrap();
+        txn.put(Bytes::from(format!("key{key:02}")), value.clone(), 0).unwrap();
     }
     txn.end().unwrap().revision
 }
@@ -24,9 +24,9 @@ fn write_round(store: &Store) -> i64 {
 /// Changes and creates keys in a transaction that is dropped. Readers must not see any of these changes.
 fn abandon_round(store: &Store) {
     let mut txn = store.write();
-    txn.delete_range(&everything(), false).unwrap();
+    txn.delete_range(&everything()).unwrap();
     for key in 0..2 * KEYS {
-        txn.put(Bytes::from(format!("key{key:02}")), Bytes::from_static(b"abandoned"), 0, false).unwrap();
+        txn.put(Bytes::from(format!("key{key:02}")), Bytes::from_static(b"abandoned"), 0).unwrap();
     }
 }
 

@@ -88,13 +88,13 @@ fn apply(store: &Store, step: u64, index: u64) -> Result<(), MvccError> {
         Entry::Put(pairs) => {
             let mut txn = store.write();
             for (key, value) in pairs {
-                txn.put(key.into(), value.into(), 0, false)?;
+                txn.put(key.into(), value.into(), 0)?;
             }
             txn.end();
         }
         Entry::Delete(key) => {
             let mut txn = store.write();
-            txn.delete_range(&single(&key), false)?;
+            txn.delete_range(&single(&key))?;
             txn.end();
         }
         Entry::Compact(back) => match store.compact(store.revision() - back, None) {
@@ -115,7 +115,7 @@ fn open_checked(disk: Arc<dyn Disk>, dir: &Path) -> Result<(Store, Restored), Mv
     // The interval is short, because writes that wait for disk space are repeated after it. Each log entry is a
     // separate commit, so that power cuts also happen between the commits of one flush.
     let options = StoreOptions { commit_interval: Duration::from_millis(50), commit_bytes_max: 1, ..options() };
-    Store::open(db, options, &Metrics::new())
+    Store::open(db, None, options, &Metrics::new())
 }
 
 /// Returns the number of steps in the store, or an error if its state is not allowed.
@@ -165,7 +165,7 @@ fn try_work(disk: &SimDisk, dir: &Path) -> Result<(), MvccError> {
             apply(&store, step, expected_steps.steps.len() as u64 + 1)?;
         }
         let flushed = wait(|done| store.flush(done)).inspect_err(|_| {
-            let refused = store.write().put(Bytes::from_static(b"x"), Bytes::new(), 0, false);
+            let refused = store.write().put(Bytes::from_static(b"x"), Bytes::new(), 0);
             assert!(refused.is_err(), "a failed store accepts no writes");
         })?;
         disk.done(disk.expected_steps().steps[flushed.index as usize - 1]);

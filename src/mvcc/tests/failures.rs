@@ -46,7 +46,7 @@ fn put_delete_and_compact(disk: &SimDisk, path: &Path, is_full: bool) -> KeysHas
         put(&store, "k", &value);
         store.end_entry(at(index));
     }
-    wait_until(|| store.shortage().is_some() == is_full);
+    wait_until(|| store.space().data(|data| data.full_reason().is_some()) == is_full);
     put(&store, "kept", "2");
     delete(&store, "k");
     let (done, result) = callback();
@@ -121,7 +121,7 @@ fn a_failed_sync_is_fatal() {
     assert!(matches!(store.get(b"a", 0), Err(MvccError::Bolt(_))));
     assert!(matches!(text(&store, 0), Err(MvccError::Bolt(_))));
     assert!(matches!(changes(&store, 0), Err(MvccError::Bolt(_))));
-    assert!(matches!(store.write().put(Bytes::from_static(b"b"), Bytes::new(), 0, false), Err(MvccError::Bolt(_))));
+    assert!(matches!(store.write().put(Bytes::from_static(b"b"), Bytes::new(), 0), Err(MvccError::Bolt(_))));
     assert!(matches!(flush(&store), Err(MvccError::Bolt(_))));
     assert!(matches!(store.close(), Err(MvccError::Bolt(_))));
 }
@@ -165,7 +165,7 @@ fn reports_the_first_of_several_damaged_records() {
             tx.put(buckets::KEY, &Revision { main, sub: 0 }.encode(), &encoded).unwrap();
         }
         tx.commit().unwrap();
-        let error = Store::open(db, options(), &Metrics::new()).unwrap_err().to_string();
+        let error = Store::open(db, None, options(), &Metrics::new()).unwrap_err().to_string();
         assert!(error.starts_with(&format!("damaged record at revision {}.0: ", damaged[0])), "{error}");
     }
 }
@@ -179,6 +179,6 @@ fn reports_a_damaged_record_when_opening() {
     tx.create_bucket_if_missing(buckets::KEY).unwrap();
     tx.put(buckets::KEY, &Revision { main: 7, sub: 1 }.encode(), b"\x0a\x05k").unwrap();
     tx.commit().unwrap();
-    let error = Store::open(db, options(), &Metrics::new()).unwrap_err();
+    let error = Store::open(db, None, options(), &Metrics::new()).unwrap_err();
     assert_eq!(error.to_string(), "damaged record at revision 7.1: a field is cut short (page 2)");
 }

@@ -207,7 +207,7 @@ fn reports_the_progress_of_a_compaction() {
     let db =
         bolt::Db::open(Arc::new(RealDisk), &dir.path().join("db"), &bolt::Options { map_bytes_max: MAP_BYTES_MAX });
     let metrics = Metrics::new();
-    let (store, _) = Store::open(db.unwrap(), options(), &metrics).unwrap();
+    let (store, _) = Store::open(db.unwrap(), None, options(), &metrics).unwrap();
     for n in 0..10 {
         put(&store, "a", &n.to_string());
     }
@@ -269,10 +269,10 @@ fn refuses_writes_when_revisions_are_used_up() {
         let mut tx = db.write().unwrap();
         tx.put(buckets::META, buckets::FINISHED_COMPACTION, &Revision { main: newest, sub: 0 }.encode()).unwrap();
         tx.commit().unwrap();
-        match Store::open(db, options(), &Metrics::new()) {
+        match Store::open(db, None, options(), &Metrics::new()) {
             Ok((store, _)) => {
                 assert!(opens && store.revision() == newest);
-                let refused = store.write().put(Bytes::from_static(b"k"), Bytes::new(), 0, false);
+                let refused = store.write().put(Bytes::from_static(b"k"), Bytes::new(), 0);
                 assert!(matches!(refused, Err(MvccError::RevisionsUsedUp)));
                 assert_eq!(text(&store, 0).unwrap(), "");
             }

@@ -59,7 +59,7 @@ fn options() -> StoreOptions {
 
 fn open_on(disk: Arc<dyn Disk>, path: &Path, options: StoreOptions) -> Result<(Store, Restored), MvccError> {
     let db = bolt::Db::open(disk, path, &bolt::Options { map_bytes_max: MAP_BYTES_MAX })?;
-    Store::open(db, options, &Metrics::new())
+    Store::open(db, None, options, &Metrics::new())
 }
 
 fn open_with(path: &Path, options: StoreOptions) -> (Store, Restored) {
@@ -100,13 +100,13 @@ fn put(store: &Store, key: &str, value: &str) -> i64 {
 
 fn put_leased(store: &Store, key: &str, value: &str, lease: i64) -> i64 {
     let mut txn = store.write();
-    txn.put(Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value.as_bytes()), lease, false).unwrap();
+    txn.put(Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value.as_bytes()), lease).unwrap();
     txn.end().unwrap().revision
 }
 
 fn delete(store: &Store, key: &str) -> i64 {
     let mut txn = store.write();
-    txn.delete_range(&single(key), false).unwrap();
+    txn.delete_range(&single(key)).unwrap();
     txn.end().map_or(0, |changes| changes.revision)
 }
 

@@ -109,8 +109,8 @@ fn model_range(keys: &Keys, query: &RangeQuery) -> Answer {
 
 #[derive(Clone, Debug)]
 enum TxnOp {
-    Put { key: Bytes, value: Bytes, lease: i64, want_previous: bool },
-    Delete { range: KeyRange, want_previous: bool },
+    Put { key: Bytes, value: Bytes, lease: i64 },
+    Delete { range: KeyRange },
     Range(RangeQuery, Index),
 }
 
@@ -188,9 +188,9 @@ fn any_query() -> impl Strategy<Value = RangeQuery> {
 fn any_txn_op() -> impl Strategy<Value = TxnOp> {
     let value = prop::sample::select(vec!["", "x", "y"]).prop_map(|value| Bytes::from_static(value.as_bytes()));
     prop_oneof![
-        4 => (any_key(), value, 0i64..3, any::<bool>())
-            .prop_map(|(key, value, lease, want_previous)| TxnOp::Put { key, value, lease, want_previous }),
-        2 => (any_range(), any::<bool>()).prop_map(|(range, want_previous)| TxnOp::Delete { range, want_previous }),
+        4 => (any_key(), value, 0i64..3)
+            .prop_map(|(key, value, lease)| TxnOp::Put { key, value, lease }),
+        2 => any_range().prop_map(|range| TxnOp::Delete { range }),
         2 => (any_query(), any::<Index>()).prop_map(|(query, at)| TxnOp::Range(query, at)),
     ]
 }
@@ -266,17 +266,15 @@ impl Run {
         let revision = self.model.current() + 1;
         for op in ops.iter().cloned() {
             match op {
-                TxnOp::Put { key, value, lease, want_previous } => {
+                TxnOp::Put { key, value, lease } => {
                     let before = model_put(&mut next, revision, key.clone(), value.clone(), lease);
-                    let outcome = txn.put(key.clone(), value, lease, want_previous).unwrap();
-                    assert_eq!(outcome.previous, before.filter(|_| want_previous));
+                    assert_eq!(txn.get(&key).unwrap(), before);
+                    txn.put(key.clone(), value, lease).unwrap();
                     assert_eq!(txn.get(&key).unwrap().as_ref(), next.keys.get(&key));
                 }
-                TxnOp::Delete { range, want_previous } => {
+                TxnOp::Delete { range } => {
                     let deleted = model_delete(&mut next, revision, &range);
-                    let outcome = txn.delete_range(&range, want_previous).unwrap();
-                    assert_eq!(outcome.deleted, deleted.len() as i64);
-                    assert_eq!(outcome.previous, if want_previous { deleted } else { Vec::new() });
+                    assert_eq!(txn.delete_range(&range).unwrap(), deleted.len() as i64);
                 }
                 TxnOp::Range(query, at) => self.check_txn_range(&txn, &next, query, at),
             }

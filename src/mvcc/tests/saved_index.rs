@@ -47,7 +47,7 @@ impl Files {
     }
 
     fn start(&self) -> Store {
-        Store::open_with_index(open_file(&self.db), Some(&self.index_file()), options(), &Metrics::new()).unwrap().0
+        Store::open(open_file(&self.db), Some(&self.index_file()), options(), &Metrics::new()).unwrap().0
     }
 
     /// Returns the state with this saved index, or `None` if it is ignored.

@@ -22,14 +22,14 @@ fn reads_and_compacts_ranges_in_many_steps() {
     let (store, _) = open_with(&dir.path().join("db"), StoreOptions { compaction_batch_revisions: 1_000, ..options() });
     let mut txn = store.write();
     for number in 0..KEYS {
-        txn.put(key(number), Bytes::from_static(b"1"), 0, false).unwrap();
+        txn.put(key(number), Bytes::from_static(b"1"), 0).unwrap();
     }
     txn.end().unwrap();
     let mut txn = store.write();
     for number in (0..KEYS).step_by(2) {
-        txn.put(key(number), Bytes::from_static(b"2"), 0, false).unwrap();
+        txn.put(key(number), Bytes::from_static(b"2"), 0).unwrap();
     }
-    assert_eq!(txn.delete_range(&KeyRange::new(key(9_000), Bytes::from_static(b"\0")), false).unwrap().deleted, 1_000);
+    assert_eq!(txn.delete_range(&KeyRange::new(key(9_000), Bytes::from_static(b"\0"))).unwrap(), 1_000);
     txn.end().unwrap();
     for index in 1..=3 {
         let all = RangeQuery::all(everything());
@@ -70,9 +70,9 @@ fn restores_the_index_with_several_threads() {
         let mut txn = store.write();
         if round % 11 == 0 {
             expected.remove(&key);
-            txn.delete_range(&KeyRange::Single(key), false).unwrap();
+            txn.delete_range(&KeyRange::Single(key)).unwrap();
         } else {
-            txn.put(key.clone(), Bytes::new(), round % 3, false).unwrap();
+            txn.put(key.clone(), Bytes::new(), round % 3).unwrap();
             expected.insert(key.clone(), (txn.key_meta(&key).unwrap(), round % 3));
         }
         txn.end();
@@ -104,7 +104,7 @@ fn restores_large_transactions_with_several_threads() {
         let mut txn = store.write();
         for number in 0..KEYS {
             // Put the keys in random order, with values that are long enough to fill many pages.
-            txn.put(key(number * 7_919 % KEYS), Bytes::from(vec![b'v'; 60]), round, false).unwrap();
+            txn.put(key(number * 7_919 % KEYS), Bytes::from(vec![b'v'; 60]), round).unwrap();
         }
         txn.end();
     }

@@ -57,12 +57,10 @@ fn changes_of_a_transaction_become_visible_together_when_it_ends() {
     put(&store, "a", "0");
     let mut txn = store.write();
     let key = |key: &'static str| Bytes::from_static(key.as_bytes());
-    let previous = txn.put(key("a"), key("1"), 0, true).unwrap().previous.unwrap();
-    assert_eq!((previous.value, previous.mod_revision), (key("0"), 2));
-    txn.put(key("b"), key("2"), 0, false).unwrap();
-    let gone = txn.delete_range(&range("b", "\0"), true).unwrap();
-    assert_eq!((gone.deleted, gone.previous[0].value.clone()), (1, key("2")));
-    assert_eq!((txn.base_revision(), txn.revision()), (2, 3));
+    txn.put(key("a"), key("1"), 0).unwrap();
+    txn.put(key("b"), key("2"), 0).unwrap();
+    assert_eq!(txn.delete_range(&range("b", "\0")).unwrap(), 1);
+    assert_eq!((store.revision(), txn.revision()), (2, 3));
     assert_eq!(txn.key_meta(b"a"), Some(KeyMeta { create_revision: 2, mod_revision: 3, version: 2 }));
     assert_eq!((txn.key_meta(b"b"), txn.get(b"b").unwrap()), (None, None));
     assert_eq!(text(&store, 0).unwrap(), "a=0");
@@ -75,7 +73,7 @@ fn changes_of_a_transaction_become_visible_together_when_it_ends() {
 
 fn put_without_end(store: &Store) -> WriteTxn<'_> {
     let mut txn = store.write();
-    txn.put(Bytes::from_static(b"z"), Bytes::new(), 0, false).unwrap();
+    txn.put(Bytes::from_static(b"z"), Bytes::new(), 0).unwrap();
     txn
 }
 
@@ -155,14 +153,14 @@ fn a_transaction_reads_its_own_changes_like_published_ones() {
     let key = |number: usize| Bytes::from(format!("{number:04}"));
     let mut txn = store.write();
     for number in (0..1_300).step_by(2) {
-        txn.put(key(number), Bytes::from_static(b"old"), 7, false).unwrap();
+        txn.put(key(number), Bytes::from_static(b"old"), 7).unwrap();
     }
     txn.end().unwrap();
     let mut txn = store.write();
     for number in (1..1_300).step_by(2) {
-        txn.put(key(number), Bytes::from_static(b"new"), 7, false).unwrap();
+        txn.put(key(number), Bytes::from_static(b"new"), 7).unwrap();
     }
-    txn.delete_range(&range("0600", "0610"), false).unwrap();
+    txn.delete_range(&range("0600", "0610")).unwrap();
     let mut queries = Vec::new();
     for order in [SortOrder::None, SortOrder::Ascend, SortOrder::Descend] {
         for target in [SortTarget::Key, SortTarget::ModRevision, SortTarget::Value] {
@@ -254,7 +252,7 @@ fn returns_complete_revisions_up_to_the_limits() {
     let (_dir, _path, store) = fresh();
     let mut txn = store.write();
     for key in ["a", "b", "c"] {
-        txn.put(Bytes::from_static(key.as_bytes()), Bytes::new(), 0, false).unwrap();
+        txn.put(Bytes::from_static(key.as_bytes()), Bytes::new(), 0).unwrap();
     }
     txn.end().unwrap();
     put(&store, "d", "4");
@@ -282,8 +280,8 @@ fn returns_changes_from_the_compact_revision_on() {
     put(&store, "a", "1");
     put(&store, "b", "1");
     let mut txn = store.write();
-    txn.put(Bytes::from_static(b"a"), Bytes::from_static(b"2"), 0, false).unwrap();
-    txn.delete_range(&single("b"), false).unwrap();
+    txn.put(Bytes::from_static(b"a"), Bytes::from_static(b"2"), 0).unwrap();
+    txn.delete_range(&single("b")).unwrap();
     txn.end().unwrap();
     put(&store, "a", "3");
     let (done, result) = callback();
@@ -305,7 +303,7 @@ fn refuses_to_sort_values_that_are_too_large() {
     let value_bytes = crate::memory::SORTED_BYTES_MAX / 10;
     for (number, letter) in (b'a'..=b'l').enumerate() {
         let mut txn = store.write();
-        txn.put(Bytes::from(vec![letter]), Bytes::from(vec![number as u8; value_bytes]), 0, false).unwrap();
+        txn.put(Bytes::from(vec![letter]), Bytes::from(vec![number as u8; value_bytes]), 0).unwrap();
         txn.end().unwrap();
     }
     let query = RangeQuery {

@@ -30,7 +30,7 @@ use crate::{
     mvcc::{JumpPlan, RevisionBump, StoreOptions, buckets},
     server::{
         engine::MAP_BYTES_MIN,
-        error::ServerError,
+        error::MemberError,
         identity, layout,
         layout::{MEMBER_DIR, UNFINISHED_MEMBER_DIR},
         start_check,
@@ -223,7 +223,7 @@ fn prepare(
 }
 
 /// Checks that a member can start with the file, by loading it in the same way.
-pub(super) fn check_start(db: &Db) -> Result<(), ServerError> {
+pub(super) fn check_start(db: &Db) -> Result<(), MemberError> {
     identity::check_records(db)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let auth = AuthStore::new(Tokens::Simple(SimpleTokens::new(clock.clone(), AUTH_TOKEN_TTL_DEFAULT)));

@@ -11,7 +11,7 @@ use crate::{
     disk::create_store_dir,
     server::{
         data_dir,
-        error::ServerError,
+        error::MemberError,
         layout::{DAMAGE_FILE, MEMBER_DIR, REPAIR_FILE},
         roster::{Roster, read_json, write_json},
     },
@@ -30,8 +30,8 @@ struct Plan {
     is_dispensable: bool,
 }
 
-fn failed(site: &Site) -> impl Fn(io::Error) -> ServerError {
-    move |source| ServerError::DataDir { path: site.config.data_dir.clone(), action: "repair", source }
+fn failed(site: &Site) -> impl Fn(io::Error) -> MemberError {
+    move |source| MemberError::DataDir { path: site.config.data_dir.clone(), action: "repair", source }
 }
 
 /// Stores the plan, after the cluster has replaced this member.
@@ -41,7 +41,7 @@ pub(super) fn store(
     damage: String,
     repairs: Record,
     is_dispensable: bool,
-) -> Result<(), ServerError> {
+) -> Result<(), MemberError> {
     let (disk, data_dir) = (site.disk(), &site.config.data_dir);
     let kept_as = kept::new_name(disk, data_dir, roster.local_id).map_err(failed(site))?;
     let plan = Plan { roster, kept_as, damage, repairs, is_dispensable };
@@ -51,7 +51,7 @@ pub(super) fn store(
 }
 
 /// Continues a repair, if one is in progress. Returns the settings with which the member then joins its cluster.
-pub(in crate::server) fn resume(site: &Site) -> Result<Option<Settings>, ServerError> {
+pub(in crate::server) fn resume(site: &Site) -> Result<Option<Settings>, MemberError> {
     let (disk, data_dir, failed) = (site.disk(), &site.config.data_dir, failed(site));
     let Some(plan) = read_json::<Plan>(disk, &data_dir.join(REPAIR_FILE)).map_err(&failed)? else { return Ok(None) };
     let (kept, _lock) = (data_dir.join(&plan.kept_as), data_dir::lock_existing(disk, data_dir)?);
@@ -73,7 +73,7 @@ pub(in crate::server) fn resume(site: &Site) -> Result<Option<Settings>, ServerE
 }
 
 /// Ends a repair.
-pub(in crate::server) fn remove(site: &Site) -> Result<(), ServerError> {
+pub(in crate::server) fn remove(site: &Site) -> Result<(), MemberError> {
     let (disk, data_dir) = (site.disk(), &site.config.data_dir);
     disk.remove(&data_dir.join(REPAIR_FILE)).and_then(|()| disk.sync_dir(data_dir)).map_err(failed(site))
 }

@@ -19,7 +19,7 @@ use crate::{
         peerpb::{self as pb, control_request::Request, control_response::Response},
         profile::{Profile, WAITING_MODE},
     },
-    server::{data_dir, error::ServerError, roster::Roster, tls},
+    server::{data_dir, error::MemberError, roster::Roster, tls},
 };
 
 /// Interval between log messages while no repair is possible.
@@ -55,7 +55,7 @@ pub(in crate::server) enum Outcome {
 
 impl Closed {
     /// Repeats the request for about the time `patience`, or for as long as the files are incomplete.
-    pub(in crate::server) async fn request(mut self, site: &Site, patience: Duration) -> Result<Outcome, ServerError> {
+    pub(in crate::server) async fn request(mut self, site: &Site, patience: Duration) -> Result<Outcome, MemberError> {
         let _lock = data_dir::lock_existing(site.disk(), &site.config.data_dir)?;
         let server = self.open_port(site)?;
         let mut outcome = self.repeat(site, &server, patience).await;
@@ -73,7 +73,7 @@ impl Closed {
         Ok(outcome)
     }
 
-    pub(in crate::server) fn open_port(&self, site: &Site) -> Result<PeerServer, ServerError> {
+    pub(in crate::server) fn open_port(&self, site: &Site) -> Result<PeerServer, MemberError> {
         let (config, Roster { cluster_id, local_id, members }) = (&site.config, self.roster.clone());
         tls::create_for_peers(config)?;
         let server =

@@ -41,7 +41,7 @@ fn settings(dir: &Path, has_wal_dir: bool) -> Settings {
 
 fn work<const HAS_WAL_DIR: bool>(disk: &SimDisk, dir: &Path, may_refuse: bool) {
     let outcome = runtime().block_on(async {
-        let started = Server::start_with_on(Arc::new(disk.clone()), settings(dir, HAS_WAL_DIR)).await;
+        let started = Server::start_on(Arc::new(disk.clone()), settings(dir, HAS_WAL_DIR)).await;
         let server = started.map_err(|error| error.to_string())?;
         let outcome = put_all(server.addresses()[0], disk).await;
         let stopped = server.stop().await.map_err(|error| error.to_string());

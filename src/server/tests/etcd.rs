@@ -139,7 +139,7 @@ fn a_log_of_etcd_without_its_data_file_is_refused_and_unchanged() {
 
     let before = contents(root.path());
     let error = DataDir::open(&disk(), &settings(&root.path().join("new"), Some(&log_dir))).unwrap_err();
-    assert!(matches!(error, ServerError::LogOfEtcd { .. }) && contents(root.path()) == before, "{error}");
+    assert!(matches!(error, MemberError::LogOfEtcd { .. }) && contents(root.path()) == before, "{error}");
 }
 
 /// etcdutl keeps the records of revgate, and sets the same log position as our restore.
@@ -161,7 +161,7 @@ fn a_snapshot_of_revgate_that_etcdutl_restored_is_refused_and_unchanged() {
 async fn a_member_keeps_its_log_beside_old_files_of_etcd_unless_etcd_has_run_since() {
     let root = temp_dir();
     let (data_dir, wal_dir) = (root.path().join("data"), root.path().join("wal"));
-    Server::start(config(&data_dir)).await.unwrap().stop().await.unwrap();
+    Server::start_with(config(&data_dir)).await.unwrap().stop().await.unwrap();
     fs::write(data_dir.join("member/snap/0000000000000001-0000000000000001.snap"), "raft").unwrap();
     write_log(&wal_dir, &puts(100));
     Server::start_with(settings(&data_dir, Some(&wal_dir))).await.unwrap().stop().await.unwrap();
@@ -184,7 +184,7 @@ async fn a_snapshot_serves_as_data_file_unless_it_has_changed() {
     fs::write(&path, [&bytes[..], &Sha256::digest(&bytes)].concat()).unwrap();
     assert_eq!(restore(&data_dir, |_| ()), Ok(false));
     for _ in 0..2 {
-        Server::start(config(&data_dir)).await.unwrap().stop().await.unwrap();
+        Server::start_with(config(&data_dir)).await.unwrap().stop().await.unwrap();
     }
 }
 
@@ -266,6 +266,6 @@ fn a_restored_member_starts_with_another_token_but_not_with_other_members() {
     };
     let mut other = settings.clone();
     other.initial_cluster.insert("b".into(), vec!["http://c:1".into()]);
-    assert!(matches!(cluster_id(&other), Err(ServerError::OtherCluster)));
+    assert!(matches!(cluster_id(&other), Err(MemberError::OtherCluster)));
     assert_eq!(cluster_id(&settings).unwrap(), restored.cluster_id);
 }

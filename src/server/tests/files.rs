@@ -3,13 +3,13 @@
 use super::*;
 use crate::{members::Members, mvcc::buckets};
 
-fn open(path: &Path) -> Result<DataDir, ServerError> {
+fn open(path: &Path) -> Result<DataDir, MemberError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     DataDir::open(&disk, &config(path).into())
 }
 
 /// Opens the data file of a data dir and loads or creates the member's identity.
-fn load_or_create(data_dir: &Path, in_log: Option<Identity>, config: &Config) -> Result<Members, ServerError> {
+fn load_or_create(data_dir: &Path, in_log: Option<Identity>, config: &Settings) -> Result<Members, MemberError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let data_dir = open(data_dir)?;
     let db = Db::open(disk, &data_dir.db_path(), &bolt::Options { map_bytes_max: 1 << 30 })?;
@@ -96,7 +96,7 @@ fn keeps_the_member_of_a_file_written_by_etcd() {
     assert_eq!((members.local_id(), members.cluster_id()), (0x77, crate::members::cluster_id(&[0x77])));
 
     add(0x78);
-    assert!(matches!(load_or_create(), Err(ServerError::SeveralMembers { count: 2 })));
+    assert!(matches!(load_or_create(), Err(MemberError::SeveralMembers { count: 2 })));
 }
 
 #[test]

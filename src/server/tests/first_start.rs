@@ -4,6 +4,7 @@
 use std::fs;
 
 use super::*;
+use crate::{space::SpaceAccount, wal::Wanted};
 
 fn settings(dir: &Path, wal_dir: Option<&str>, errors: &[&str]) -> Settings {
     let mut settings = Settings::from(config(&dir.join("data")));
@@ -36,7 +37,16 @@ async fn errors_of_the_first_start_stop_only_a_member_without_data() {
         drop((data_dir, state));
         assert!(run(invalid.clone()).await.unwrap_err().ends_with("--b: y"));
         let options = crate::wal::Options { segment_bytes: 1 << 20, queue_bytes_max: 1 << 20, purged_segments_kept: 1 };
-        Wal::open(disk, &log_dir, &ids.map(u64::to_be_bytes).concat(), 1, options, &Metrics::new()).unwrap();
+        Wal::open(
+            disk,
+            &log_dir,
+            &ids.map(u64::to_be_bytes).concat(),
+            Wanted::all_from(1),
+            options,
+            SpaceAccount::new(&Metrics::new()),
+            &Metrics::new(),
+        )
+        .unwrap();
         assert!(run(invalid.clone()).await.unwrap_err().ends_with("--b: y"));
 
         run(valid.clone()).await.unwrap();

@@ -67,7 +67,7 @@ fn parsers_keep_their_properties() {
 #[ignore = "needs the corpora: .ci/run fuzz"]
 fn sockets_respond_with_valid_frames_and_close() {
     let (dir, runtime) = (temp_dir(), tokio::runtime::Runtime::new().unwrap());
-    let server = runtime.block_on(Server::start(config(dir.path()))).unwrap();
+    let server = runtime.block_on(Server::start_with(config(dir.path()))).unwrap();
     mutate("socket", 1_000, |input| fuzz::socket(server.addresses()[0], input));
 }
 
@@ -75,7 +75,7 @@ fn sockets_respond_with_valid_frames_and_close() {
 #[ignore = "needs the corpora: .ci/run fuzz"]
 fn no_request_causes_a_panic() {
     let (dir, runtime) = (temp_dir(), tokio::runtime::Runtime::new().unwrap());
-    let server = runtime.block_on(Server::start(config(dir.path()))).unwrap();
+    let server = runtime.block_on(Server::start_with(config(dir.path()))).unwrap();
     // The runtime hides the panic of a connection's task.
     let (has_panicked, print) = (Arc::new(AtomicBool::new(false)), panic::take_hook());
     let flag = Arc::clone(&has_panicked);

@@ -15,7 +15,7 @@ use crate::{
 };
 
 async fn start(data_dir: &Path) -> Server {
-    Server::start(config(data_dir)).await.expect("a member")
+    Server::start_with(config(data_dir)).await.expect("a member")
 }
 
 async fn connect(address: SocketAddr, path: &str, body: &Value) -> TcpStream {
@@ -92,13 +92,13 @@ async fn keeps_data_after_a_restart() {
 async fn refuses_a_data_dir_or_an_address_in_use() {
     let dir = temp_dir();
     let server = start(dir.path()).await;
-    let error = Server::start(config(dir.path())).await.expect_err("in use").to_string();
+    let error = Server::start_with(config(dir.path())).await.expect_err("in use").to_string();
     assert!(error.contains("is in use by another process"), "{error}");
 
     let other_dir = temp_dir();
     let mut other = config(other_dir.path());
     other.listen_client_urls[0].address = ListenAddress::Tcp(server.addresses()[0]);
-    let error = Server::start(other).await.expect_err("in use").to_string();
+    let error = Server::start_with(other).await.expect_err("in use").to_string();
     assert!(error.contains("address already in use"), "{error}");
     assert!(!other_dir.path().join("member").exists(), "no file is touched before the address is ours");
     server.stop().await.expect("a clean stop");
@@ -216,7 +216,7 @@ async fn errors_name_a_damaged_file() {
     bytes[16..80].fill(0xff);
     bytes[4096 + 16..4096 + 80].fill(0xff);
     std::fs::write(&db, bytes).expect("the file");
-    let error = Server::start(config(dir.path())).await.expect_err("damaged").to_string();
+    let error = Server::start_with(config(dir.path())).await.expect_err("damaged").to_string();
     assert!(error.contains(&db.display().to_string()) && error.contains("both meta pages are damaged"), "{error}");
     assert!(error.contains("at byte 0") && error.contains("snapshot"), "{error}");
 }
@@ -238,7 +238,7 @@ async fn errors_of_a_damaged_log_contain_the_restore_command() {
     bytes[200] ^= 1;
     std::fs::write(&segment, bytes).expect("a segment");
 
-    let error = Server::start(config(&data_dir)).await.expect_err("damaged").to_string();
+    let error = Server::start_with(config(&data_dir)).await.expect_err("damaged").to_string();
     assert!(error.contains("revision 2 and all log entries: no data is lost"), "{error}");
     let restored = dir.path().join("data.restored");
     let db = data_dir.join("member/snap/db");

@@ -19,9 +19,9 @@ use crate::{
     wal::Wal,
 };
 
-fn config(data_dir: &Path) -> Config {
+fn config(data_dir: &Path) -> Settings {
     crate::clock::watchdog::arm();
-    Config {
+    Settings {
         data_dir: data_dir.to_owned(),
         listen_client_urls: vec![ListenUrl {
             address: ListenAddress::Tcp("127.0.0.1:0".parse().expect("an address")),

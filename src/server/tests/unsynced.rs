@@ -12,7 +12,7 @@ async fn a_member_skips_all_syncs_only_on_request() {
         let disk = SimDisk::recording(dir.path());
         let mut settings = Settings::from(config(&dir.path().join("data")));
         settings.skips_syncs = skips_syncs;
-        let server = Server::start_with_on(Arc::new(disk.clone()), settings).await.expect("a member");
+        let server = Server::start_on(Arc::new(disk.clone()), settings).await.expect("a member");
         assert_eq!(call(server.addresses()[0], "/v3/kv/put", json!({"key": "YQ=="})).await.0, 200);
         server.stop().await.expect("a clean stop");
         for sync in [Call::SyncData, Call::SyncAll, Call::SyncDir] {

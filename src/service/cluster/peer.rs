@@ -19,7 +19,7 @@ use crate::{
 
 /// Executes the requests of other members. The transport must authenticate them. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct PeerService {
+pub(crate) struct PeerService {
     pub(in crate::service) core: Core,
     pub(in crate::service) auth: AuthService,
     pub(in crate::service) status: crate::service::health::status::StatusService,
@@ -29,7 +29,7 @@ pub struct PeerService {
 
 impl PeerService {
     /// Executes a control request.
-    pub async fn control(&self, request: pb::ControlRequest) -> pb::ControlResponse {
+    pub(crate) async fn control(&self, request: pb::ControlRequest) -> pb::ControlResponse {
         let result = match request.request {
             Some(Request::Lease(request)) => self.core.serve_as_leader(request).await.map(Response::Lease),
             Some(Request::Renewal(request)) => Box::pin(self.renew(request)).await.map(Response::Renewal),
@@ -86,7 +86,7 @@ impl PeerService {
     }
 
     /// Assigns a member id to a process with an empty data dir.
-    pub async fn join(&self, request: pb::JoinRequest) -> pb::ControlResponse {
+    pub(crate) async fn join(&self, request: pb::JoinRequest) -> pb::ControlResponse {
         let join = async {
             // The leader knows only if its own port verifies peers. This member may lack a recent `member add`.
             if self.membership.check_listed(&request).is_err() {
@@ -104,7 +104,7 @@ impl PeerService {
     }
 
     /// Appends log entries of the leader.
-    pub fn append(
+    pub(crate) fn append(
         &self,
         requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
     ) -> BoxStream<'static, pb::AppendResponse> {
@@ -132,7 +132,7 @@ impl PeerService {
     }
 
     /// Stores a part of a snapshot.
-    pub async fn snapshot(&self, chunk: pb::SnapshotChunk) -> pb::SnapshotResponse {
+    pub(crate) async fn snapshot(&self, chunk: pb::SnapshotChunk) -> pb::SnapshotResponse {
         self.status.record_chunk(&chunk);
         self.core.consensus.receive_snapshot(chunk).await
     }

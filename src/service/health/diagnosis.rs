@@ -57,7 +57,7 @@ const FILE_READ_OLD_MIN: Duration = Duration::from_secs(600);
 
 /// Severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
+pub(crate) enum Severity {
     /// Requests are refused or hang.
     Critical,
     /// Requests are slow, or the problem may become critical.
@@ -66,7 +66,7 @@ pub enum Severity {
 
 impl Severity {
     /// Returns the name of the severity in reports.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Severity::Critical => "critical",
             Severity::Warning => "warning",
@@ -76,17 +76,17 @@ impl Severity {
 
 /// A detected problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// Severity of the problem.
-    pub severity: Severity,
+    pub(crate) severity: Severity,
     /// Stable name of the problem, for programs.
-    pub code: &'static str,
+    pub(crate) code: &'static str,
     /// Description of the problem in one sentence.
-    pub sentence: String,
+    pub(crate) sentence: String,
     /// Measurements that show the problem.
-    pub evidence: Vec<String>,
+    pub(crate) evidence: Vec<String>,
     /// Advice on how to solve the problem.
-    pub advice: &'static str,
+    pub(crate) advice: &'static str,
 }
 
 fn critical(
@@ -114,7 +114,7 @@ impl Finding {
 }
 
 /// Returns all findings for a report, the most severe ones first.
-pub fn diagnose(report: &PipelineReport) -> Vec<Finding> {
+pub(crate) fn diagnose(report: &PipelineReport) -> Vec<Finding> {
     let mut findings: Vec<Finding> =
         [corrupt(report), disk_full(report).or_else(|| disk_low(report)), no_leader(report)]
             .into_iter()
@@ -139,15 +139,6 @@ pub fn diagnose(report: &PipelineReport) -> Vec<Finding> {
     findings.extend(others.into_iter().flatten());
     sort::by_key(&mut findings, |finding| finding.severity);
     findings
-}
-
-/// Returns a summary of the findings of one member.
-pub fn verdict(findings: &[Finding]) -> String {
-    match findings {
-        [] => "All is well: no step is stuck or slow, and there is enough space.".into(),
-        [only] => only.sentence.clone(),
-        [first, rest @ ..] => format!("{} There are {} findings in all.", first.sentence, rest.len() + 1),
-    }
 }
 
 fn corrupt(report: &PipelineReport) -> Option<Finding> {

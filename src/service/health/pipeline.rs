@@ -15,8 +15,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::{
     consensus::Follower,
-    error::ApiError,
-    member::{Caller, Core},
+    member::Core,
     metrics::{Recent, Stage},
     mvcc::{CompactionProgress, OpenReads, ReclaimStatus},
     proto::etcdserverpb::AlarmType,
@@ -25,23 +24,20 @@ use crate::{
 
 /// Maximum number of watch streams, and of open reads, that a report lists.
 const LISTED_MAX: usize = 5;
-/// Longest time to wait for the report of the watch thread, in milliseconds. The thread usually responds within a
-/// millisecond.
-const WATCHES_WAIT_MAX_MILLIS: u64 = 2_000;
 /// Interval at which the metrics for operations in progress are updated, in milliseconds.
 const UPDATE_INTERVAL_MILLIS: u64 = 1_000;
 
 /// Progress of this member in the log, as indexes of log entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Indexes {
+pub(crate) struct Indexes {
     /// The last entry in the log.
-    pub proposed: u64,
+    pub(crate) proposed: u64,
     /// The last entry that a quorum has stored.
-    pub committed: u64,
+    pub(crate) committed: u64,
     /// The last entry that is applied here.
-    pub applied: u64,
+    pub(crate) applied: u64,
     /// The last entry whose effects are in the backend file.
-    pub written: u64,
+    pub(crate) written: u64,
 }
 
 impl Indexes {
@@ -55,76 +51,76 @@ impl Indexes {
 
 /// Space usage of this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StorageUsage {
+pub(crate) struct StorageUsage {
     /// Size that counts towards the quota, in bytes.
-    pub used_bytes: u64,
+    pub(crate) used_bytes: u64,
     /// The quota in bytes; `None` if there is no limit.
-    pub quota_bytes: Option<u64>,
+    pub(crate) quota_bytes: Option<u64>,
     /// True if a NOSPACE alarm is raised in the cluster.
-    pub nospace: bool,
+    pub(crate) nospace: bool,
     /// File of this member that cannot grow, and the reason; `None` if all files can grow.
-    pub shortage: Option<String>,
+    pub(crate) shortage: Option<String>,
     /// Applied bytes that are not in the backend file yet.
-    pub unwritten_bytes: u64,
+    pub(crate) unwritten_bytes: u64,
 }
 
 /// Name and activity of this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemberSummary {
+pub(crate) struct MemberSummary {
     /// Name in the cluster; empty until the member has published it.
-    pub name: String,
+    pub(crate) name: String,
     /// Time since the start of the process.
-    pub uptime: Duration,
+    pub(crate) uptime: Duration,
     /// Number of applied puts since the start.
-    pub puts: u64,
+    pub(crate) puts: u64,
     /// Number of range reads since the start.
-    pub ranges: u64,
+    pub(crate) ranges: u64,
     /// Disk space that was left for new data at the last commit, in bytes; `None` if the disk is full, or reports no
     /// size.
-    pub disk_free_bytes: Option<u64>,
+    pub(crate) disk_free_bytes: Option<u64>,
 }
 
 /// State of this member at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PipelineReport {
+pub(crate) struct PipelineReport {
     /// Name and activity.
-    pub member: MemberSummary,
+    pub(crate) member: MemberSummary,
     /// The leader's id, 0 if there is none.
-    pub leader: u64,
+    pub(crate) leader: u64,
     /// True if this member is the leader.
-    pub is_leader: bool,
+    pub(crate) is_leader: bool,
     /// The Raft term.
-    pub term: u64,
+    pub(crate) term: u64,
     /// Progress in the log.
-    pub indexes: Indexes,
+    pub(crate) indexes: Indexes,
     /// Number of committed entries that this member has not received yet.
-    pub missing_entries: u64,
+    pub(crate) missing_entries: u64,
     /// The followers, if this member is the leader.
-    pub followers: Vec<Follower>,
+    pub(crate) followers: Vec<Follower>,
     /// Number of writes that wait for their outcome.
-    pub pending: u64,
+    pub(crate) pending: u64,
     /// Age of the oldest write that is in a log entry and still waits for its outcome.
-    pub oldest_write: Option<Duration>,
+    pub(crate) oldest_write: Option<Duration>,
     /// Durations of each stage of a write in the last minute, in the order of the stages.
-    pub stages: Vec<(Stage, Recent)>,
+    pub(crate) stages: Vec<(Stage, Recent)>,
     /// Durations of backend commits in the last minute.
-    pub backend_commit: Recent,
+    pub(crate) backend_commit: Recent,
     /// Revision of the newest change.
-    pub revision: i64,
+    pub(crate) revision: i64,
     /// Revision of the last compaction.
-    pub compact_revision: i64,
+    pub(crate) compact_revision: i64,
     /// The watch streams, those with the largest lag first; `None` if the watch thread did not respond.
-    pub watches: Option<HubReport>,
+    pub(crate) watches: Option<HubReport>,
     /// Space usage.
-    pub storage: StorageUsage,
+    pub(crate) storage: StorageUsage,
     /// True if a CORRUPT alarm is raised in the cluster.
-    pub corrupt: bool,
+    pub(crate) corrupt: bool,
     /// Reads in progress, the oldest first.
-    pub open_reads: OpenReads,
+    pub(crate) open_reads: OpenReads,
     /// The compaction in progress, if any.
-    pub compaction: Option<CompactionProgress>,
+    pub(crate) compaction: Option<CompactionProgress>,
     /// Progress of returning unused space to the file system, if that is running.
-    pub reclaim: Option<ReclaimStatus>,
+    pub(crate) reclaim: Option<ReclaimStatus>,
 }
 
 impl PipelineReport {
@@ -139,7 +135,7 @@ impl PipelineReport {
     }
 
     /// Returns the durations of one stage.
-    pub fn stage(&self, stage: Stage) -> Recent {
+    pub(crate) fn stage(&self, stage: Stage) -> Recent {
         self.stages.iter().find(|(known, _)| *known == stage).map(|(_, recent)| *recent).unwrap_or_default()
     }
 }
@@ -151,7 +147,7 @@ fn lag_of(follower: &Follower, committed: u64) -> Option<u64> {
 
 /// The service for reports on this member. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct PipelineService {
+pub(crate) struct PipelineService {
     pub(in crate::service) core: Core,
 }
 
@@ -169,20 +165,12 @@ impl PipelineService {
         }
     }
 
-    /// Returns the state of this member. Only operators and users with the role `root` may call this, because the
-    /// report lists connected clients.
-    pub async fn report(&self, caller: &Caller) -> Result<PipelineReport, ApiError> {
-        self.core.require_observer(caller)?;
-        let watches = self.watches(Duration::from_millis(WATCHES_WAIT_MAX_MILLIS)).await;
-        Ok(self.report_with(watches.map(|watches| self.core.hide_users(caller, watches))))
-    }
-
     /// Returns the report of the watch thread, or `None` if it does not respond in time.
     pub(in crate::service) async fn watches(&self, wait_max: Duration) -> Option<HubReport> {
         timeout(wait_max, self.core.hub_report(LISTED_MAX)).await.ok()?.ok()
     }
 
-    pub(super) fn report_with(&self, watches: Option<HubReport>) -> PipelineReport {
+    pub(super) fn report(&self, watches: Option<HubReport>) -> PipelineReport {
         let (alarms, consensus, quota, metrics) =
             (&self.core.alarms, &self.core.consensus, &self.core.quota, &self.core.metrics);
         let status = consensus.status();

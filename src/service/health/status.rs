@@ -135,7 +135,7 @@ impl StatusService {
         let StatusService { core, features, inner } = self;
         let pipeline = PipelineService { core: core.clone() };
         let (watches, health) = tokio::join!(pipeline.watches(watches_wait_max), features.health());
-        let (details, snapshot) = (pipeline.report_with(watches), *inner.snapshot.lock());
+        let (details, snapshot) = (pipeline.report(watches), *inner.snapshot.lock());
         let report = report::create(core, features, &details, snapshot);
         let profile = profile::create(core, report, health, features.upgrade.hold());
         let saved_revision = features.backup.saved_revision();

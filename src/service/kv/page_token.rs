@@ -44,7 +44,7 @@ pub(super) fn default_key(cluster_id: u64) -> [u8; PAGE_KEY_BYTES] {
 
 /// Encodes the page tokens in the response to one request.
 #[derive(Clone, Debug)]
-pub struct PageTokenEncoder {
+pub(crate) struct PageTokenEncoder {
     key: hmac::Key,
     request: Vec<u8>,
     revision: i64,
@@ -66,7 +66,7 @@ impl PageTokenEncoder {
 
     /// Returns the token for the page that starts after the key `after`. `count` is the number of keys in the whole
     /// range.
-    pub fn encode(&self, after: &[u8], count: i64) -> String {
+    pub(crate) fn encode(&self, after: &[u8], count: i64) -> String {
         let mut token = Vec::with_capacity(FIXED_BYTES + after.len() + TAG_BYTES);
         token.push(TOKEN_VERSION);
         token.extend_from_slice(&self.revision.to_be_bytes());

@@ -20,7 +20,7 @@ const SMALL_TXN_KEYS: u64 = 8;
 impl KvService {
     /// Returns the maximum memory that a range response needs before its first part is sent, in bytes. It is 0 for a
     /// range in key order.
-    pub fn range_memory(&self, request: &pb::RangeRequest) -> usize {
+    pub(crate) fn range_memory(&self, request: &pb::RangeRequest) -> usize {
         if request.sort_target == SortTarget::Key as i32 || request.range_end.is_empty() || request.count_only {
             return 0;
         }
@@ -32,7 +32,7 @@ impl KvService {
     /// Returns the maximum memory that the response to a txn needs, in bytes. Returns 0 for a txn that reads only a few
     /// single keys. Also returns 0 for a txn with too many operations, so that it is refused at once. If it waited for
     /// memory, its decoded operations would take up to fifty times the size of their text in the meantime.
-    pub fn txn_memory(&self, request: &pb::TxnRequest) -> usize {
+    pub(crate) fn txn_memory(&self, request: &pb::TxnRequest) -> usize {
         let (mut keys, mut single_keys, mut ops) = (0, 0, 0);
         let mut pending: Vec<&pb::TxnRequest> = vec![request];
         while let Some(txn) = pending.pop() {
@@ -62,7 +62,7 @@ impl KvService {
 
     /// Returns the maximum memory that the response to a delete needs, in bytes. It is 0 for a delete that does not
     /// return the deleted pairs.
-    pub fn delete_memory(&self, request: &pb::DeleteRangeRequest) -> usize {
+    pub(crate) fn delete_memory(&self, request: &pb::DeleteRangeRequest) -> usize {
         if !request.prev_kv || request.range_end.is_empty() {
             return 0;
         }

@@ -27,7 +27,7 @@ use crate::{
 
 /// The service for elections. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ElectionService {
+pub(crate) struct ElectionService {
     pub(in crate::service) waiters: Waiters,
 }
 
@@ -37,7 +37,11 @@ impl ElectionService {
     /// # Errors
     /// [`ApiError::LeaseNotFound`] if the lease does not exist, [`ApiError::CandidateSessionExpired`] if it expires
     /// during the wait.
-    pub async fn campaign(&self, caller: &Caller, request: CampaignRequest) -> Result<CampaignResponse, ApiError> {
+    pub(crate) async fn campaign(
+        &self,
+        caller: &Caller,
+        request: CampaignRequest,
+    ) -> Result<CampaignResponse, ApiError> {
         let (service, caller) = (self.clone(), caller.clone());
         let campaign = async move |disconnected| {
             let waiters = &service.waiters;
@@ -65,7 +69,11 @@ impl ElectionService {
     /// # Errors
     /// [`ApiError::LeaderKeyNotProvided`] if the request contains no leader key, [`ApiError::NotElectionLeader`] if the
     /// key was deleted or replaced.
-    pub async fn proclaim(&self, caller: &Caller, request: ProclaimRequest) -> Result<ProclaimResponse, ApiError> {
+    pub(crate) async fn proclaim(
+        &self,
+        caller: &Caller,
+        request: ProclaimRequest,
+    ) -> Result<ProclaimResponse, ApiError> {
         let leader = request.leader.ok_or(ApiError::LeaderKeyNotProvided)?;
         let session = self.waiters.session(caller, leader.lease).await?;
         let put = self.put(caller, &LeaderKey { lease: session.lease, ..leader }, request.value).await;
@@ -86,7 +94,7 @@ impl ElectionService {
     ///
     /// # Errors
     /// [`ApiError::NoElectionLeader`] if there is no leader.
-    pub async fn leader(&self, caller: &Caller, request: LeaderRequest) -> Result<LeaderResponse, ApiError> {
+    pub(crate) async fn leader(&self, caller: &Caller, request: LeaderRequest) -> Result<LeaderResponse, ApiError> {
         match self.waiters.owner(caller, &prefix_of(&request.name)).await? {
             (header, Some(kv)) => Ok(LeaderResponse { header: Some(header), kv: Some(kv) }),
             (_, None) => Err(ApiError::NoElectionLeader),
@@ -95,7 +103,7 @@ impl ElectionService {
 
     /// Streams the current leader, all changes of its value, and all later leaders. The stream ends only after an
     /// error.
-    pub async fn observe(
+    pub(crate) async fn observe(
         &self,
         caller: &Caller,
         request: LeaderRequest,
@@ -119,7 +127,7 @@ impl ElectionService {
     ///
     /// # Errors
     /// [`ApiError::LeaderKeyNotProvided`] if the request contains no leader key.
-    pub async fn resign(&self, caller: &Caller, request: ResignRequest) -> Result<ResignResponse, ApiError> {
+    pub(crate) async fn resign(&self, caller: &Caller, request: ResignRequest) -> Result<ResignResponse, ApiError> {
         let leader = request.leader.ok_or(ApiError::LeaderKeyNotProvided)?;
         let delete = DeleteRangeRequest { key: leader.key.clone(), ..Default::default() };
         let key = (leader.key, leader.rev);

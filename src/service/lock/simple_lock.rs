@@ -27,26 +27,26 @@ const WAIT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// Request for a lock.
 #[derive(Clone, Debug)]
-pub struct HoldRequest {
+pub(crate) struct HoldRequest {
     /// Name of the lock.
-    pub name: Bytes,
+    pub(crate) name: Bytes,
     /// Text that identifies the holder.
-    pub holder: Bytes,
+    pub(crate) holder: Bytes,
     /// TTL of the lock, in seconds; `None` if the lock does not expire.
-    pub ttl: Option<i64>,
+    pub(crate) ttl: Option<i64>,
     /// Longest time to wait for the lock.
-    pub wait: Duration,
+    pub(crate) wait: Duration,
 }
 
 /// A lock that a client holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeldLock {
+pub(crate) struct HeldLock {
     /// Key of the lock.
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// Revision of the key.
-    pub revision: i64,
+    pub(crate) revision: i64,
     /// TTL that was granted, in seconds; `None` if the lock does not expire.
-    pub ttl: Option<i64>,
+    pub(crate) ttl: Option<i64>,
 }
 
 /// The holders whose lock a release may end.
@@ -65,13 +65,10 @@ type Attempt = UnaryResponse<Result<HeldLock, Bytes>>;
 impl LockService {
     /// Acquires a lock. If another client holds it, waits in the queue for at most `request.wait`, and then returns the
     /// text of the holder. Dropping the future removes the client from the queue, or releases the lock.
-    pub async fn hold(&self, caller: &Caller, request: HoldRequest) -> Result<Result<HeldLock, Bytes>, ApiError> {
-        Ok(self.hold_timed(caller, request, None).await?.response)
-    }
-
-    /// Like [`LockService::hold`], with the stages of the write. A request with a claim continues an earlier one with
-    /// the same claim. If it fails or is dropped while it waits, its key stays in the queue until its lease expires.
-    pub(crate) async fn hold_timed(
+    ///
+    /// A request with a claim continues an earlier one with the same claim. If it fails or is dropped while it waits,
+    /// its key stays in the queue until its lease expires.
+    pub(crate) async fn hold(
         &self,
         caller: &Caller,
         request: HoldRequest,
@@ -192,7 +189,7 @@ impl LockService {
 
     /// Releases a lock. Returns false if the lock is free. With `revision`, releases the lock only if its key has this
     /// revision, and otherwise returns the actual revision as an error.
-    pub async fn release(
+    pub(crate) async fn release(
         &self,
         caller: &Caller,
         name: &[u8],

@@ -342,7 +342,7 @@ impl Cluster {
         let consensus = Consensus::start_simulated(self.options(id), transport, disks, engine, metrics.clone(), &pause)
             .await
             .expect("I4: the log matches the backend file");
-        let services = Services::with_settings(&config, state.clone(), consensus.clone(), link, &metrics);
+        let services = Services::new(&config, state.clone(), consensus.clone(), link, &metrics);
         self.extension.iter().for_each(|extension| extension.start(&services, &metrics, &power));
 
         let mut network = self.network.lock();

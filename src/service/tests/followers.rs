@@ -120,7 +120,8 @@ fn a_lagging_follower_does_not_report_a_free_lock_as_held_after_its_ttl() {
     scenario(3, async |_, leader, followers| {
         followers[0].pause.apply_times.lock().per_entry = Duration::from_secs(3);
         let request = HoldRequest { name: "name".into(), holder: "late".into(), ttl: Some(2), wait: Duration::ZERO };
-        let held = followers[0].services.lock.hold(&Caller::default(), request).await;
+        let held =
+            followers[0].services.lock.hold(&Caller::default(), request, None).await.map(|attempt| attempt.response);
         assert_eq!((held, leader.state.lessor.ids()), (Err(ApiError::LockSessionExpired), Vec::new()));
     });
 }
@@ -211,7 +212,9 @@ fn a_lock_that_can_be_neither_confirmed_nor_released_has_an_unknown_outcome() {
         followers[0].pause.apply_times.lock().per_entry = Duration::from_millis(300);
         let (services, revision) = (followers[0].services.clone(), leader.state.store.revision());
         let request = HoldRequest { name: "name".into(), holder: "text".into(), ttl: None, wait: Duration::ZERO };
-        let hold = spawn(async move { services.lock.hold(&Caller::default(), request).await });
+        let hold = spawn(async move {
+            services.lock.hold(&Caller::default(), request, None).await.map(|attempt| attempt.response)
+        });
         let committed = || leader.consensus.status().committed == followers[0].consensus.status().committed;
         cluster
             .run_until("the key is committed", || {

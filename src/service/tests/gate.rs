@@ -150,7 +150,7 @@ async fn send(request: &str, member: &Member) -> Result<(), ApiError> {
         "stale_usage" => features.usage.folder(caller, (b"", 1), true).await.map(drop),
         "revision_at" => kv.revision_at(caller, None, true).await.map(drop),
         "get" => member.get("key", false).await.map(drop),
-        "history" => kv.history(caller, key, 1, 1).await.map(drop),
+        "history" => kv.history(caller, key, i64::MAX, 1, 1).await.map(drop),
         "quotas" => features.usage.quotas(caller, b"", false).await.map(drop),
         "leases" => lease.leases(caller, Default::default()).await.map(drop),
         "time_to_live" => lease.time_to_live(caller, Default::default()).await.map(drop),
@@ -164,7 +164,7 @@ async fn send(request: &str, member: &Member) -> Result<(), ApiError> {
         "grant" => member.grant_for(Duration::from_secs(600)).await.map(drop),
         "renew" => member.renew(1).await.map(drop),
         "lock" => lock
-            .hold(caller, HoldRequest { name: key.clone(), holder: key, ttl: None, wait: Duration::ZERO })
+            .hold(caller, HoldRequest { name: key.clone(), holder: key, ttl: None, wait: Duration::ZERO }, None)
             .await
             .map(drop),
         "compact" => kv.compact(caller, pb::CompactionRequest { revision: 2, physical: false }).await.map(drop),

@@ -26,7 +26,7 @@ fn hold(
     let request = HoldRequest { name: "job".into(), holder: "".into(), ttl, wait: Duration::from_secs(600) };
     spawn(async move {
         let caller = Caller::default();
-        let held = member.call(member.services.lock.hold_timed(&caller, request, claim.map(Into::into))).await?;
+        let held = member.call(member.services.lock.hold(&caller, request, claim.map(Into::into))).await?;
         Ok(held.response.unwrap())
     })
 }

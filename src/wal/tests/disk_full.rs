@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::*;
-use crate::space::{Claim, Demand, Effect, Role};
+use crate::space::{Claim, Demand, Effect, Role, SpaceAccount};
 
 const OUTCOME_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Index of the entry that has to wait. The entries before it fit into the first segment.
@@ -98,9 +98,13 @@ impl File for FullFile {
     }
 }
 
-fn wait_disk_full(reserve: &Reserve, is_full: bool) {
+fn full_reason(space: &SpaceAccount) -> Option<String> {
+    space.log(|log| log.full_reason.clone())
+}
+
+fn wait_disk_full(space: &SpaceAccount, is_full: bool) {
     let deadline = std::time::Instant::now() + OUTCOME_WAIT_MAX;
-    while reserve.disk_full_reason().is_some() != is_full {
+    while full_reason(space).is_some() != is_full {
         assert!(std::time::Instant::now() < deadline, "the log never noticed");
         std::thread::yield_now();
     }
@@ -115,7 +119,7 @@ fn append_until_it_waits(wal: &Wal, disk: &FullDisk) -> mpsc::Receiver<Result<()
     let (sender, outcome) = mpsc::channel();
     let large = entry(LARGE, vec![1; 3 * SMALL.segment_bytes as usize]);
     wal.append(vec![large], Box::new(move |result| sender.send(result.map(drop)).unwrap()));
-    wait_disk_full(&wal.reserve(), true);
+    wait_disk_full(&wal.space(), true);
     assert_eq!(outcome.try_recv().unwrap_err(), mpsc::TryRecvError::Empty);
     outcome
 }
@@ -125,14 +129,14 @@ fn a_full_disk_blocks_appends_that_exceed_the_reserve() {
     let temp = TempDir::new().unwrap();
     let disk = FullDisk::default();
     let (wal, _) = open_on(Arc::new(disk.clone()), temp.path(), 1, SMALL).unwrap();
-    let reserve = wal.reserve();
+    let space = wal.space();
     let outcome = append_until_it_waits(&wal, &disk);
-    let disk_full_reason = reserve.disk_full_reason().unwrap();
+    let disk_full_reason = full_reason(&space).unwrap();
     assert!(disk_full_reason.contains("reserving space for a segment failed"), "{disk_full_reason}");
 
     disk.set_full(false);
     outcome.recv_timeout(OUTCOME_WAIT_MAX).unwrap().unwrap();
-    wait_disk_full(&reserve, false);
+    wait_disk_full(&space, false);
     fill(&wal, LARGE + 1..=LARGE + 20);
     wal.close().unwrap();
     assert_eq!(indexes(&open(temp.path(), 1).1), (1..=LARGE + 20).collect::<Vec<_>>());
@@ -150,9 +154,9 @@ fn a_log_on_a_full_disk_can_be_closed_and_reopened() {
     // The log can be opened on a full disk, and continues when there is space.
     let (wal, recovered) = open_on(Arc::new(disk.clone()), temp.path(), 1, SMALL).unwrap();
     assert_eq!(indexes(&recovered), (1..LARGE).collect::<Vec<_>>());
-    wait_disk_full(&wal.reserve(), true);
+    wait_disk_full(&wal.space(), true);
     disk.set_full(false);
-    wait_disk_full(&wal.reserve(), false);
+    wait_disk_full(&wal.space(), false);
     fill(&wal, LARGE..=LARGE + 5);
     wal.close().unwrap();
     assert_eq!(indexes(&open(temp.path(), 1).1), (1..=LARGE + 5).collect::<Vec<_>>());
@@ -169,7 +173,7 @@ fn prepares_a_smaller_segment_if_the_full_size_does_not_fit() {
     for index in 1..=9 {
         append(&wal, vec![entry(index, vec![1; ENTRY_BYTES])]).unwrap();
     }
-    assert_eq!(wal.reserve().disk_full_reason(), None);
+    assert_eq!(full_reason(&wal.space()), None);
     wal.close().unwrap();
     let segments = segments(temp.path());
     assert_eq!(std::fs::metadata(segments[1].path(temp.path())).unwrap().len(), 8 << 20);
@@ -212,10 +216,10 @@ fn reuses_purged_segments_if_another_program_takes_all_free_space() {
 }
 
 /// Reserves space for an entry as a follower does. Returns `None` if the disk has none.
-fn admit(wal: &Wal, reserve: &Reserve, bytes: usize) -> Option<Claim> {
+fn admit(wal: &Wal, space: &Arc<SpaceAccount>, bytes: usize) -> Option<Claim> {
     // The data file has space.
-    reserve.0.data(|data| data.file.end_bytes = 1 << 30);
-    let claim = reserve.0.claim(Demand::adds(Effect::default()), bytes as u64);
+    space.data(|data| data.file.end_bytes = 1 << 30);
+    let claim = space.claim(Demand::adds(Effect::default()), bytes as u64);
     loop {
         if claim.allocations(Role::Follower).0 {
             append(wal, Vec::new()).unwrap();
@@ -240,13 +244,12 @@ fn admitted_entries_fit_and_leave_space_for_deletes_whenever_the_disk_fills_up()
         let (temp, disk) = (crate::disk::sim::scratch(), FullDisk::default());
         let options = Options { segment_bytes: SEGMENT_BYTES as u64, ..SMALL };
         let (wal, _) = open_on(Arc::new(disk.clone()), temp.path(), 1, options).unwrap();
-        let reserve = wal.reserve();
+        let space = wal.space();
         let (bytes_max, last_free_round) = ((2 * SEGMENT_BYTES) >> random.u32(..5), random.u32(..6));
         let mut last = 0;
         for round in 0.. {
             let sizes = Vec::from_iter((0..random.usize(1..=4)).map(|_| random.usize(1..bytes_max)));
-            let admitted =
-                Vec::from_iter(sizes.iter().filter_map(|&bytes| Some((bytes, admit(&wal, &reserve, bytes)?))));
+            let admitted = Vec::from_iter(sizes.iter().filter_map(|&bytes| Some((bytes, admit(&wal, &space, bytes)?))));
             assert!(round > last_free_round || admitted.len() == sizes.len(), "seed {seed}: refused on a free disk");
             if admitted.is_empty() {
                 break;

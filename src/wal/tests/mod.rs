@@ -28,12 +28,21 @@ use super::{
 use crate::{
     disk::{Disk, File, OpenMode, RealDisk},
     metrics::{Metrics, Stage},
+    space::SpaceAccount,
 };
 
 const SMALL: Options = Options { segment_bytes: 4096, queue_bytes_max: 1 << 20, purged_segments_kept: 0 };
 
 fn open_on(disk: Arc<dyn Disk>, dir: &Path, from_index: u64, options: Options) -> Result<(Wal, Recovered), WalError> {
-    Wal::open(disk, dir, b"metadata", from_index, options, &Metrics::new())
+    Wal::open(
+        disk,
+        dir,
+        b"metadata",
+        Wanted::all_from(from_index),
+        options,
+        SpaceAccount::new(&Metrics::new()),
+        &Metrics::new(),
+    )
 }
 
 fn open(dir: &Path, from_index: u64) -> (Wal, Recovered) {
@@ -78,7 +87,16 @@ fn a_new_log_is_empty_and_keeps_its_metadata() {
     assert!(Wal::exists(&RealDisk, &dir).unwrap());
     assert_eq!(segments(&dir), [SegmentName { sequence: 0, first_index: 0 }]);
     assert_eq!(std::fs::metadata(segments(&dir)[0].path(&dir)).unwrap().len(), 4096);
-    let (_wal, recovered) = Wal::open(Arc::new(RealDisk), &dir, b"other", 1, SMALL, &Metrics::new()).unwrap();
+    let (_wal, recovered) = Wal::open(
+        Arc::new(RealDisk),
+        &dir,
+        b"other",
+        Wanted::all_from(1),
+        SMALL,
+        SpaceAccount::new(&Metrics::new()),
+        &Metrics::new(),
+    )
+    .unwrap();
     assert_eq!(recovered.metadata, &b"metadata"[..]);
 }
 
@@ -129,7 +147,7 @@ fn a_limit_leaves_out_only_old_entries_that_are_not_needed() {
         (15, 20_000, compressed, 13),
     ] {
         let wanted = Wanted { from_index: 2, needed_index, bytes_max, saved_bytes };
-        let (_, recovered) = Wal::open_with(
+        let (_, recovered) = Wal::open(
             Arc::new(RealDisk),
             temp.path(),
             b"",
@@ -315,7 +333,16 @@ fn a_segment_can_start_at_a_lower_index_than_the_previous_one() {
 fn metrics_count_each_write_and_sync() {
     let temp = TempDir::new().unwrap();
     let metrics = Metrics::new();
-    let opened = Wal::open(Arc::new(RealDisk), temp.path(), b"", 1, SMALL, &metrics).unwrap();
+    let opened = Wal::open(
+        Arc::new(RealDisk),
+        temp.path(),
+        b"",
+        Wanted::all_from(1),
+        SMALL,
+        SpaceAccount::new(&metrics),
+        &metrics,
+    )
+    .unwrap();
     append(&opened.0, vec![LogRecord::Truncate { last_index: 0 }]).unwrap();
     append(&opened.0, vec![]).unwrap();
     opened.0.close().unwrap();

@@ -213,6 +213,7 @@ fn take(world: &World, client: &mut Client) -> Result<bool, TestCaseError> {
 fn run(ops: Vec<Op>) -> Result<(), TestCaseError> {
     let limits = HubOptions {
         stream_bytes_max: 1_000,
+        borrowed_bytes_max: 0,
         progress_interval: Duration::from_millis(100),
         catch_up_revisions_max: 3,
         catch_up_bytes_max: 400,

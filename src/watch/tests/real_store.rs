@@ -18,7 +18,7 @@ use crate::{
 fn open(path: &Path) -> (Store, Hub) {
     let db = bolt::Db::open(Arc::new(RealDisk), path, &bolt::Options { map_bytes_max: 1 << 30 }).unwrap();
     let store_options = StoreOptions { commit_ops_max: 40, ..StoreOptions::default() };
-    let store = Store::open(db, store_options, &Metrics::new()).unwrap().0;
+    let store = Store::open(db, None, store_options, &Metrics::new()).unwrap().0;
     let limits = HubOptions { stream_bytes_max: 2_000, catch_up_revisions_max: 7, ..rig::options() };
     let hub = Hub::start(store.clone(), limits, Arc::new(ManualClock::default()), &Metrics::new());
     (store, hub)
@@ -29,8 +29,8 @@ fn write(store: &Store, key: &str, value: Option<&str>) -> ChangeSet {
     let mut txn = store.write();
     let key = Bytes::copy_from_slice(key.as_bytes());
     match value {
-        Some(value) => drop(txn.put(key, Bytes::copy_from_slice(value.as_bytes()), 0, false).unwrap()),
-        None => drop(txn.delete_range(&KeyRange::new(key, Bytes::new()), false).unwrap()),
+        Some(value) => txn.put(key, Bytes::copy_from_slice(value.as_bytes()), 0).unwrap(),
+        None => drop(txn.delete_range(&KeyRange::new(key, Bytes::new())).unwrap()),
     }
     let changes = txn.end().unwrap();
     store.end_entry(LogPosition { term: 1, index: changes.revision as u64 });

@@ -21,7 +21,7 @@ use crate::{
     mvcc::{ChangeSet, KeyChange, KeyRange, MvccError, Revision},
     proto::mvccpb::KeyValue,
     watch::{
-        Delivery, Event, HubOptions, StreamClient, WatchSpec, WatchStream,
+        CreateError, Delivery, Event, HubOptions, StreamClient, WatchKey, WatchSpec, WatchStream,
         engine::{Engine, NextStep},
         history::{History, LargeEvents},
         history_read::HistoryRequest,
@@ -142,6 +142,7 @@ pub(super) struct Rig {
 pub(super) fn options() -> HubOptions {
     HubOptions {
         stream_bytes_max: 1 << 20,
+        borrowed_bytes_max: 0,
         progress_interval: Duration::from_secs(600),
         catch_up_revisions_max: 1000,
         catch_up_bytes_max: 1 << 20,
@@ -158,16 +159,6 @@ impl Rig {
         let shared = Arc::new(Shared::new(world.history(), options, &metrics, inbox_bytes_max));
         let (engine, history_requests) = Engine::new(shared.clone(), clock.clone());
         Rig { world, clock, metrics, shared, engine, history_requests }
-    }
-
-    /// Like [`Rig::with`], with streams that may borrow memory.
-    pub(super) fn borrowing(options: HubOptions, borrowed_bytes_max: usize) -> Rig {
-        let mut rig = Rig::new();
-        let mut shared = Shared::new(rig.world.history(), options, &rig.metrics, INBOX_BYTES_MAX);
-        shared.borrowed_bytes_max = borrowed_bytes_max;
-        rig.shared = Arc::new(shared);
-        rig.restart();
-        rig
     }
 
     /// Restarts the engine at the store's current revision.
@@ -285,4 +276,10 @@ fn show_event(event: &Event) -> String {
         shown += &format!("({})", text(&previous.value));
     }
     shown
+}
+
+impl WatchStream {
+    pub(super) fn create(&self, spec: WatchSpec) -> Result<WatchKey, CreateError> {
+        self.create_watch(spec, None, None)
+    }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use super::rig::*;
 use crate::{
-    memory::Use,
+    memory::{INBOX_BYTES_MAX, Use},
     watch::{Delivery, HubOptions, WatchSpec, WatchStream},
 };
 
@@ -193,7 +193,8 @@ fn a_thousand_reads_do_not_delay_live_events() {
 
 /// Returns a rig whose only stream has a limit of 10 KB, and may borrow up to 100 KB.
 fn borrowing() -> (Rig, WatchStream) {
-    let mut rig = Rig::borrowing(HubOptions { stream_bytes_max: 10_000, ..options() }, 100_000);
+    let mut rig =
+        Rig::with(HubOptions { stream_bytes_max: 10_000, borrowed_bytes_max: 100_000, ..options() }, INBOX_BYTES_MAX);
     let stream = rig.open();
     stream.create(spec(everything(), 0)).unwrap();
     assert!(read_on(&mut rig, &stream).is_empty());
@@ -225,7 +226,8 @@ fn a_stream_borrows_for_a_burst_up_to_its_limit() {
 
 #[test]
 fn a_watch_stays_behind_while_another_one_of_its_stream_gets_live_events() {
-    let mut rig = Rig::borrowing(HubOptions { stream_bytes_max: 10_000, ..options() }, 10_000);
+    let mut rig =
+        Rig::with(HubOptions { stream_bytes_max: 10_000, borrowed_bytes_max: 10_000, ..options() }, INBOX_BYTES_MAX);
     let stream = rig.open();
     let [busy, quiet] = ["a", "b"].map(|key| stream.create(spec(single(key), 0)).unwrap().id);
     assert!(read_on(&mut rig, &stream).is_empty());
@@ -244,7 +246,10 @@ fn a_watch_stays_behind_while_another_one_of_its_stream_gets_live_events() {
 #[test]
 fn a_long_queue_borrows_only_for_large_events() {
     for (value_bytes, queued, has_fallen_behind) in [(382, 1_024, true), (383, 2_000, false)] {
-        let mut rig = Rig::borrowing(HubOptions { stream_bytes_max: 100_000, ..options() }, 10_000_000);
+        let mut rig = Rig::with(
+            HubOptions { stream_bytes_max: 100_000, borrowed_bytes_max: 10_000_000, ..options() },
+            INBOX_BYTES_MAX,
+        );
         let stream = rig.open();
         stream.create(spec(everything(), 0)).unwrap();
         assert!(read_on(&mut rig, &stream).is_empty());

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::api::fuzz::entry(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::testing::fuzz::entry(data));

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::fuzz_kubernetes_object(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::testing::fuzz_kubernetes_object(data));

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::LazyLock};
 
-use revgate::server::Server;
+use revgate::{config::Settings, server::Server};
 
 pub struct Member {
     /// The listeners for clients and for metrics.
@@ -14,14 +14,15 @@ pub struct Member {
 
 pub static MEMBER: LazyLock<Member> = LazyLock::new(|| {
     let dir = tempfile::tempdir().expect("a directory");
-    let config = revgate::cli::config_of(&[
+    let settings = Settings::from_flags([
         &format!("--data-dir={}/data", dir.path().display()),
         "--listen-client-urls=http://127.0.0.1:0",
         "--listen-metrics-urls=http://127.0.0.1:0",
         "--unsafe-no-fsync",
-    ]);
+    ])
+    .expect("valid flags");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("threads");
-    let server = runtime.block_on(Server::start(config)).expect("a member");
+    let server = runtime.block_on(Server::start_with(settings)).expect("a member");
     let metrics = server.metrics_urls()[0].trim_start_matches("http://").parse().expect("an address");
     let addresses = [server.addresses()[0], metrics];
     Member { addresses, _server: server, _runtime: runtime, _dir: dir }

@@ -4,4 +4,4 @@
 
 mod member;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::api::fuzz::request(member::MEMBER.addresses, data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::testing::fuzz::request(member::MEMBER.addresses, data));

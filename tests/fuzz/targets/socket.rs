@@ -4,4 +4,4 @@
 
 mod member;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::api::fuzz::socket(member::MEMBER.addresses[0], data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::testing::fuzz::socket(member::MEMBER.addresses[0], data));

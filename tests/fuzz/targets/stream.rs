@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::api::fuzz::request_stream(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::testing::fuzz::request_stream(data));

@@ -5,10 +5,9 @@ use std::{
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     process::Command,
-    sync::Arc,
 };
 
-use revgate::{bolt, disk::RealDisk};
+use revgate::testing::edit_records;
 use serde_json::{Value, json};
 
 use super::harness::{Cluster, WAIT_MAX, number, text, try_call};
@@ -45,15 +44,8 @@ pub(super) fn copy_dir(from: &Path, to: &Path) {
 
 /// Changes the balance in a stopped member as another program would, so that no checksum shows it.
 fn edit_balance(path: &Path, balance: &str) {
-    let db = bolt::Db::open(Arc::new(RealDisk), path, &bolt::Options { map_bytes_max: 1 << 30 }).unwrap();
-    let (read, mut write) = (db.read().unwrap(), db.write().unwrap());
-    let mut cursor = read.bucket(b"key").unwrap().unwrap().cursor();
-    while let Some((name, record)) = cursor.next().unwrap() {
-        if let Some(start) = record.strip_suffix(BALANCE.as_bytes()) {
-            write.put(b"key", name, &[start, balance.as_bytes()].concat()).unwrap();
-        }
-    }
-    write.commit().unwrap();
+    let edit = |record: &[u8]| Some([record.strip_suffix(BALANCE.as_bytes())?, balance.as_bytes()].concat());
+    edit_records(path, &edit).unwrap();
 }
 
 /// Starts three members whose files contain [`BALANCE`].

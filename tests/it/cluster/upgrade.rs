@@ -118,7 +118,7 @@ fn an_upgraded_store_is_refused_by_its_feature_level_even_after_a_kill() {
 fn a_new_store_starts_at_the_highest_level() {
     let cluster = Cluster::start(1, &[]);
     wait_until("the level", WAIT_MAX, || {
-        (cluster.upgrade_status()["feature_level"] == revgate::members::FEATURE_LEVEL).then_some(())
+        (cluster.upgrade_status()["feature_level"] == revgate::testing::FEATURE_LEVEL).then_some(())
     });
     assert!(!cluster.members[&0].output().contains("way back"));
 }

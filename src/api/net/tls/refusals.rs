@@ -46,25 +46,21 @@ impl Reason {
 #[derive(Debug)]
 pub(super) struct Refusals {
     port: Port,
-    counters: Option<IntCounterVec>,
+    counters: IntCounterVec,
     log: LogLimit<(IpAddr, Reason)>,
 }
 
 impl Refusals {
-    pub(super) fn new(port: Port, metrics: Option<&Metrics>) -> Refusals {
-        let counters = metrics.map(|metrics| metrics.tls_handshake_failures.clone());
-        if let Some(counters) = &counters {
-            // A rate misses the first failure unless the series exists before it.
-            LABELS.iter().for_each(|label| counters.with_label_values(&[port.name(), label]).inc_by(0));
-        }
+    pub(super) fn new(port: Port, metrics: &Metrics) -> Refusals {
+        let counters = metrics.tls_handshake_failures.clone();
+        // A rate misses the first failure unless the series exists before it.
+        LABELS.iter().for_each(|label| counters.with_label_values(&[port.name(), label]).inc_by(0));
         Refusals { port, counters, log: LogLimit::new(WINDOW) }
     }
 
     pub(super) fn record(&self, address: SocketAddr, error: &io::Error, files: &TlsFiles) {
         let (port, reason) = (self.port.name(), Reason::of(error));
-        if let Some(counters) = &self.counters {
-            counters.with_label_values(&[port, LABELS[reason as usize]]).inc();
-        }
+        self.counters.with_label_values(&[port, LABELS[reason as usize]]).inc();
         let Some(omitted) = self.log.admit((address.ip(), reason)) else { return };
         let cause = failure::of_server(error, &files.cert, files.trusted_ca.as_deref());
         // The error of a defect only repeats the cause.

@@ -265,7 +265,7 @@ fn accepts_values_as_templates_write_them() {
                    socket-options: {reuse-address: true}\ndiscovery-config: {client: {endpoints: [], secure: {cert: ''}}}\n";
     let [clean, written] = [clean, written].map(|text| config_of(&read_file(text).expect(text)).expect(text));
     assert_eq!(format!("{written:?}"), format!("{clean:?}"));
-    assert_eq!(written.config.transport.console.expect("a console").title, "1e3");
+    assert_eq!(written.transport.console.expect("a console").title, "1e3");
 }
 
 #[test]
@@ -342,8 +342,7 @@ fn warns_about_unknown_variables() {
 fn the_variable_of_opentelemetry_is_the_default_address() {
     const OTEL: &str = "OTEL_EXPORTER_OTLP_ENDPOINT=http://c:4318";
     const NAME: &str = "distributed-tracing-address";
-    let endpoint =
-        |merged: &MergedFlags| config_of(merged).expect("settings").config.tracing.map(|tracing| tracing.endpoint);
+    let endpoint = |merged: &MergedFlags| config_of(merged).expect("settings").tracing.map(|tracing| tracing.endpoint);
     let merged = read_with("", &[], &[OTEL]).expect("settings");
     assert_eq!(setting(&merged, NAME), (Some("http://c:4318"), "OTEL_EXPORTER_OTLP_ENDPOINT".to_owned()));
     assert_eq!(endpoint(&merged).as_deref(), Some("http://c:4318/v1/traces"));

@@ -172,6 +172,7 @@ fn reads_the_settings_of_client_connections() {
     ]);
     let only = |entries: [&str; 2]| Allowed::Only(entries.map(str::to_owned).into());
     let expected = Transport {
+        tls_policy: Default::default(),
         tls: Some(TlsFiles {
             cert: "c".into(),
             key: "k".into(),
@@ -189,7 +190,7 @@ fn reads_the_settings_of_client_connections() {
         stall_timeout: Duration::from_secs(20),
     };
     assert_eq!(config.expect("it fits together").transport, expected);
-    let any = config_of(&["--cors=http://a,*"]).expect("all origins").config.transport;
+    let any = config_of(&["--cors=http://a,*"]).expect("all origins").transport;
     assert_eq!(any.cors, Allowed::Any);
     for flag in ["--cors=", "--host-whitelist=", "--client-cert-auth=false"] {
         assert_eq!(config_of(&[flag]).expect(flag).transport, Transport::default());

@@ -9,14 +9,14 @@ use std::path::PathBuf;
 use super::{FlagError, invalid, within};
 use crate::{
     cli::serve::{flag_values, flags::ServeFlags, tls_flags::TlsVersionName},
-    config::{ListenUrl, PeerConfig, Settings, TlsFiles, TlsPolicies, TlsPolicy, TlsVersion},
+    config::{ListenUrl, Settings, TlsFiles, TlsPolicy, TlsVersion},
 };
 
 /// Longest validity of a self-signed certificate, in years. Dates in certificates end with the year 9999.
 const SELF_SIGNED_YEARS_MAX: u64 = 5_000;
 
-/// Returns the rules for TLS that [`TlsFiles`] has no field for.
-pub(super) fn policies(flags: &ServeFlags) -> Result<TlsPolicies, FlagError> {
+/// Returns the rules for the connections of clients, and for those of peers.
+pub(super) fn policies(flags: &ServeFlags) -> Result<(TlsPolicy, TlsPolicy), FlagError> {
     let (clients, peers) = (&flags.tls, &flags.peer_tls);
     let shared = protocols(flags)?;
     let years = within("self-signed-cert-validity", clients.self_signed_cert_validity, 0..=SELF_SIGNED_YEARS_MAX)?;
@@ -29,28 +29,28 @@ pub(super) fn policies(flags: &ServeFlags) -> Result<TlsPolicies, FlagError> {
         }
     }
     let years = |is_auto: bool, cert: &Option<PathBuf>| (is_auto && cert.is_none()).then_some(years.max(1) as u16);
-    Ok(TlsPolicies {
-        clients: TlsPolicy {
-            crl: clients.client_crl_file.clone(),
-            allowed_names: list("client-cert-allowed-cn", &clients.client_cert_allowed_cn)?,
-            allowed_hosts: list("client-cert-allowed-hostname", &clients.client_cert_allowed_hostname)?,
-            self_signed_years: years(clients.auto_tls, &clients.cert_file),
-            ignores_common_name: clients.trusted_ca_file.is_some() && clients.client_cert_auth == Some(false),
-            ..shared.clone()
-        },
-        // The allowed names of peers are in `PeerConfig`.
-        peers: TlsPolicy {
-            crl: peers.peer_crl_file.clone(),
-            dial_identity: pair(
-                ("peer-client-cert-file", &peers.peer_client_cert_file),
-                ("peer-client-key-file", &peers.peer_client_key_file),
-            )?,
-            self_signed_years: years(peers.peer_auto_tls, &peers.peer_cert_file),
-            checks_source_address: peers.peer_trusted_ca_file.is_some()
-                && peers.peer_skip_client_san_verification == Some(false),
-            ..shared
-        },
-    })
+    let for_clients = TlsPolicy {
+        crl: clients.client_crl_file.clone(),
+        allowed_names: list("client-cert-allowed-cn", &clients.client_cert_allowed_cn)?,
+        allowed_hosts: list("client-cert-allowed-hostname", &clients.client_cert_allowed_hostname)?,
+        self_signed_years: years(clients.auto_tls, &clients.cert_file),
+        ignores_common_name: clients.trusted_ca_file.is_some() && clients.client_cert_auth == Some(false),
+        ..shared.clone()
+    };
+    let for_peers = TlsPolicy {
+        crl: peers.peer_crl_file.clone(),
+        allowed_names: list("peer-cert-allowed-cn", &peers.peer_cert_allowed_cn)?,
+        allowed_hosts: list("peer-cert-allowed-hostname", &peers.peer_cert_allowed_hostname)?,
+        dial_identity: pair(
+            ("peer-client-cert-file", &peers.peer_client_cert_file),
+            ("peer-client-key-file", &peers.peer_client_key_file),
+        )?,
+        self_signed_years: years(peers.peer_auto_tls, &peers.peer_cert_file),
+        checks_source_address: peers.peer_trusted_ca_file.is_some()
+            && peers.peer_skip_client_san_verification == Some(false),
+        ..shared
+    };
+    Ok((for_clients, for_peers))
 }
 
 /// Returns a policy with the allowed versions and cipher suites.
@@ -169,10 +169,8 @@ fn min_version(flags: &ServeFlags) -> TlsVersion {
 }
 
 /// Returns the default settings for peers with those for TLS filled in.
-pub(super) fn peer_config(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
+pub(super) fn peer_files(flags: &ServeFlags) -> Result<Option<TlsFiles>, FlagError> {
     let peers = &flags.peer_tls;
-    let allowed_names = list("peer-cert-allowed-cn", &peers.peer_cert_allowed_cn)?;
-    let allowed_hosts = list("peer-cert-allowed-hostname", &peers.peer_cert_allowed_hostname)?;
     let trusted_ca = peers.peer_trusted_ca_file.clone();
     check_authority(peer_restrictions(flags), ("peer-trusted-ca-file", &trusted_ca), "members")?;
     let given = pair(("peer-cert-file", &peers.peer_cert_file), ("peer-key-file", &peers.peer_key_file))?;
@@ -187,8 +185,7 @@ pub(super) fn peer_config(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
         }
     }
     let identity = given.or_else(|| peers.peer_auto_tls.then(|| self_signed(flags, "peer")));
-    let tls = identity.map(|(cert, key)| TlsFiles { cert, key, trusted_ca, min_version: min_version(flags) });
-    Ok(PeerConfig { tls, allowed_names, allowed_hosts, ..PeerConfig::default() })
+    Ok(identity.map(|(cert, key)| TlsFiles { cert, key, trusted_ca, min_version: min_version(flags) }))
 }
 
 /// Returns the paths of a self-signed certificate and its key. They are the same as in etcd.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::{
     cli::serve::flags::{ClusterState, PEER_URL_DEFAULT},
-    config::{Allowed, ConsoleConfig, FirstStart, ListenUrl, PeerConfig, Transport},
+    config::{Allowed, ConsoleConfig, FirstStart, ListenUrl, PeerConfig, TlsPolicy, Transport},
 };
 
 use crate::input::parse_bool;
@@ -25,6 +25,7 @@ pub(super) fn transport(
     flags: &ServeFlags,
     clients: &[ListenUrl],
     metrics: &[ListenUrl],
+    tls_policy: TlsPolicy,
 ) -> Result<Transport, FlagError> {
     let tls = tls::client_files(flags, clients, metrics)?;
     // As in etcd, an empty list stands for the default.
@@ -33,6 +34,7 @@ pub(super) fn transport(
     let cors = allowed("cors", &cors.unwrap_or_default().to_ascii_lowercase(), check_origin)?;
     Ok(Transport {
         tls,
+        tls_policy,
         allows_anonymous: flags.allow_anonymous,
         cors,
         hosts: allowed("host-whitelist", flags.host_whitelist.as_deref().unwrap_or_default(), check_host)?,
@@ -59,7 +61,7 @@ fn stall_timeout(flags: &ServeFlags) -> Result<Duration, FlagError> {
 }
 
 /// Validates the flags for the connections between members.
-pub(super) fn peers(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
+pub(super) fn peers(flags: &ServeFlags, tls_policy: TlsPolicy) -> Result<PeerConfig, FlagError> {
     let listen_urls =
         urls::listen_urls(&flags.listen_peer_urls).or_else(|problem| invalid("listen-peer-urls", problem))?;
     Ok(PeerConfig {
@@ -75,7 +77,8 @@ pub(super) fn peers(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
         rejoin: flags.rejoin,
         force_new_cluster: forces_new_cluster(flags),
         learners_max: super::within("max-learners", flags.max_learners, 0..=7)?,
-        ..tls::peer_config(flags)?
+        tls: tls::peer_files(flags)?,
+        tls_policy,
     })
 }
 

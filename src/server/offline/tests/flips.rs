@@ -68,8 +68,10 @@ fn write_on(store: &Store, path: &Path) -> Result<(), String> {
     let said = |error: crate::mvcc::MvccError| error.to_string();
     for number in (0..KEYS + 20).step_by(9) {
         let mut txn = store.write();
-        txn.put(key(number), Bytes::from_static(b"written after"), 0, true).map_err(said)?;
-        txn.delete_range(&KeyRange::Single(key(number + 1)), true).map_err(said)?;
+        txn.get(&key(number)).map_err(said)?;
+        txn.get(&key(number + 1)).map_err(said)?;
+        txn.put(key(number), Bytes::from_static(b"written after"), 0).map_err(said)?;
+        txn.delete_range(&KeyRange::Single(key(number + 1))).map_err(said)?;
         txn.end();
     }
     store.end_entry(LogPosition { term: 1, index: 4 });

@@ -51,7 +51,7 @@ fn open(path: &Path) -> Result<(Store, Restored), String> {
         ..StoreOptions::default()
     };
     let db = Db::open(disk(), path, &bolt::Options { map_bytes_max: 1 << 30 }).map_err(|error| error.to_string())?;
-    Store::open(db, options, &Metrics::new()).map_err(|error| error.to_string())
+    Store::open(db, None, options, &Metrics::new()).map_err(|error| error.to_string())
 }
 
 fn everything() -> KeyRange {
@@ -64,13 +64,13 @@ fn key(number: usize) -> Bytes {
 
 fn put(store: &Store, key: Bytes, value: Bytes, lease: i64) -> i64 {
     let mut txn = store.write();
-    txn.put(key, value, lease, false).unwrap();
+    txn.put(key, value, lease).unwrap();
     txn.end().unwrap().revision
 }
 
 fn delete(store: &Store, key: Bytes) {
     let mut txn = store.write();
-    txn.delete_range(&KeyRange::Single(key), false).unwrap();
+    txn.delete_range(&KeyRange::Single(key)).unwrap();
     txn.end();
 }
 

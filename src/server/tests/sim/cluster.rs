@@ -11,7 +11,7 @@ use super::{
     machine::{BALANCE, Files, Machine, copy_dir},
 };
 use crate::{
-    config::{Config, Settings},
+    config::Settings,
     error::ApiError,
     member::Mode,
     members::FEATURE_LEVEL,
@@ -85,7 +85,7 @@ impl Cluster {
         let (dir, network, clocks) = (tempfile::tempdir().unwrap(), Arc::<Network>::default(), Clocks::new(false));
         *clocks.step.lock() = 1_800_000_000 * SECOND;
         let machine = |number: usize| {
-            let mut settings = Settings::from(Config {
+            let mut settings = Settings {
                 name: format!("m{number}"),
                 initial_cluster: (0..size).map(|each| (format!("m{each}"), vec![url(each)])).collect(),
                 heartbeat_interval: SECOND / 4,
@@ -94,7 +94,7 @@ impl Cluster {
                 // The thread of the data file has a real clock.
                 backend_batch_interval: 3_600 * SECOND,
                 ..config(&dir.path().join(number.to_string()))
-            });
+            };
             (settings.integrity.scrub_interval, settings.peers.has_advertised_urls) = (Some(3 * SECOND), true);
             Machine::new(number, settings, clocks.of(number as u64), Arc::clone(&network))
         };

@@ -28,7 +28,7 @@ use crate::{
     members::Members,
     metrics::Metrics,
     server::{
-        ServerError,
+        MemberError,
         host::{Host, Priority, RaftParts},
     },
 };
@@ -150,7 +150,7 @@ impl Host for SimHost {
         members: Arc<Members>,
         settings: &Settings,
         metrics: &Metrics,
-    ) -> Result<PeerServer, ServerError> {
+    ) -> Result<PeerServer, MemberError> {
         let (network, from, stop) = (Arc::clone(&self.network), self.machine, self.power.child_token());
         let closed = stop.clone();
         let dial: Dial = Arc::new(move |dialed| {
@@ -160,7 +160,7 @@ impl Host for SimHost {
         Ok(PeerServer::simulated(settings, members, metrics, dial, stop))
     }
 
-    fn open_peer_port(&self, server: &PeerServer, config: &Settings) -> Result<(), ServerError> {
+    fn open_peer_port(&self, server: &PeerServer, config: &Settings) -> Result<(), MemberError> {
         self.network.ports.lock().insert(self.machine, Box::new(server.simulated_port(config)));
         Ok(())
     }

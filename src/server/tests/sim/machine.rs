@@ -23,7 +23,7 @@ use crate::{
     error::ApiError,
     metrics::Metrics,
     proto::etcdserverpb as pb,
-    server::{ServerError, lifecycle::Lifecycle},
+    server::{MemberError, lifecycle::Lifecycle},
     service::{Caller, Services, read_error},
 };
 
@@ -118,7 +118,7 @@ impl Machine {
     }
 
     /// Runs a process as `process::serve` does. Returns the reason of its exit.
-    async fn run(&self, host: Arc<SimHost>) -> Result<String, ServerError> {
+    async fn run(&self, host: Arc<SimHost>) -> Result<String, MemberError> {
         let mut lifecycle = Lifecycle::new(host, self.settings.lock().clone());
         loop {
             Box::pin(lifecycle.prepare()).await?;

@@ -51,7 +51,6 @@ const WARNING: Severity = Severity::Warning;
 #[test]
 fn a_healthy_member_has_no_findings() {
     assert_eq!(diagnose(&healthy()), []);
-    assert!(verdict(&[]).starts_with("All is well"));
 }
 
 #[test]
@@ -247,12 +246,6 @@ fn the_most_severe_finding_comes_first() {
         (report.storage.nospace, report.storage.used_bytes) = (true, 100);
     });
     assert_eq!(found(&report), [("quota_full", CRITICAL), ("backend_commit_slow", WARNING)]);
-    let findings = diagnose(&report);
-    assert!(
-        verdict(&findings).starts_with("The quota is full")
-            && verdict(&findings).ends_with("There are 2 findings in all.")
-    );
-    assert_eq!(verdict(&findings[1..]), findings[1].sentence);
 }
 
 #[test]

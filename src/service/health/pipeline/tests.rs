@@ -20,12 +20,14 @@ use crate::{
         fixture::{MEMBER_ID, command, config, open_state, put},
     },
     clock::{Clock, ManualClock},
-    consensus::{Consensus, ConsensusOptions},
+    consensus::{Consensus, ConsensusOptions, NoPeers},
     disk::sim::{Call, SimDisk},
+    error::ApiError,
+    member::Caller,
     metrics::{Detail, Metrics, Time},
     mvcc::{CompactionPhase, ReadKind},
     proto::etcdserverpb as pb,
-    service::{BackgroundTasks, Finding, Services, Severity, diagnose, verdict},
+    service::{BackgroundTasks, Services, Severity, diagnose, health::diagnosis::Finding},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -56,14 +58,18 @@ impl Rig {
         let applier = Applier::new(state.clone(), &config, &metrics);
         let options = ConsensusOptions::new(&config, &state.members, dir.path().join("wal"));
         let store = state.store.clone();
-        let consensus = Consensus::start(options, Arc::new(log_disk.clone()), store, applier, &metrics).await.unwrap();
-        let services = Services::new(&config, state.clone(), consensus.clone(), &metrics);
+        let consensus =
+            Consensus::start(Arc::new(NoPeers), options, Arc::new(log_disk.clone()), store, applier, &metrics)
+                .await
+                .unwrap();
+        let services = Services::new(&config, state.clone(), consensus.clone(), None, &metrics);
         let tasks = BackgroundTasks::start(&config, &services);
         Rig { services, consensus, state, metrics, clock, log_disk, file_disk, tasks, _dir: dir }
     }
 
     async fn report(&self) -> (PipelineReport, Vec<Finding>) {
-        let report = self.services.pipeline.report(&Caller::default()).await.unwrap();
+        let pipeline = PipelineService { core: self.services.core.clone() };
+        let report = pipeline.report(pipeline.watches(Duration::from_secs(2)).await);
         let findings = diagnose(&report);
         (report, findings)
     }
@@ -118,7 +124,7 @@ async fn a_healthy_member_has_no_findings() {
     rig.flush().await.unwrap();
     let (report, findings) = rig.report().await;
     assert_eq!(findings, []);
-    assert!(verdict(&findings).starts_with("All is well"));
+    assert!(findings.is_empty());
     assert_eq!(report.indexes, Indexes { proposed: 3, committed: 3, applied: 3, written: 3 });
     assert_eq!((report.leader, report.is_leader, report.revision), (MEMBER_ID, true, 2));
     assert_eq!((report.stage(Stage::Queue).count, report.backend_commit.count), (1, 1));

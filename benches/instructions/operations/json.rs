@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use revgate::{
+use crate::{
     api::instructions as json,
     mvcc::KeyValueRef,
     proto::{etcdserverpb as pb, mvccpb},
 };
 
-use crate::counted;
+use super::counted;
 
 const TIMES: u64 = 200;
 const PAIRS: usize = 500;
@@ -28,20 +28,20 @@ fn read<T>(text: &str, read: fn(&[u8]) -> T) -> u64 {
     TIMES
 }
 
-pub(crate) fn read_put(_: &Path) -> u64 {
+pub(super) fn read_put(_: &Path) -> u64 {
     let text = format!(r#"{{"key":"{}","value":"{}","lease":"0"}}"#, base64(b"bench/0001"), value());
     assert!(json::read_put(text.as_bytes()).is_ok());
     read(&text, json::read_put)
 }
 
-pub(crate) fn read_range(_: &Path) -> u64 {
+pub(super) fn read_range(_: &Path) -> u64 {
     let (key, end) = (base64(b"bench/0001"), base64(b"bench/0002"));
     let text = format!(r#"{{"key":"{key}","range_end":"{end}","limit":"500","serializable":true}}"#);
     assert!(json::read_range(text.as_bytes()).is_ok());
     read(&text, json::read_range)
 }
 
-pub(crate) fn read_txn(_: &Path) -> u64 {
+pub(super) fn read_txn(_: &Path) -> u64 {
     let (key, value) = (base64(b"bench/0001"), value());
     let text = format!(
         r#"{{"compare":[{{"key":"{key}","target":"MOD","mod_revision":"1234"}}],"success":[{{"request_put":{{"key":"{key}","value":"{value}"}}}}],"failure":[{{"request_range":{{"key":"{key}"}}}}]}}"#
@@ -55,7 +55,7 @@ fn header() -> pb::ResponseHeader {
     pb::ResponseHeader { cluster_id, member_id, revision: 123_456, raft_term: 2 }
 }
 
-pub(crate) fn write_range(_: &Path) -> u64 {
+pub(super) fn write_range(_: &Path) -> u64 {
     const TIMES: u64 = 20;
     let pairs: Vec<(String, Vec<u8>)> = (0..PAIRS).map(|n| (format!("bench/{n:06}"), vec![b'v'; 256])).collect();
     let header = header();
@@ -76,7 +76,7 @@ pub(crate) fn write_range(_: &Path) -> u64 {
     TIMES
 }
 
-pub(crate) fn write_event(_: &Path) -> u64 {
+pub(super) fn write_event(_: &Path) -> u64 {
     let response = pb::WatchResponse { header: Some(header()), watch_id: 7, ..Default::default() };
     let kv = mvccpb::KeyValue {
         key: "bench/0001".into(),

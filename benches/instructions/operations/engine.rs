@@ -4,13 +4,12 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use revgate::{
+use crate::{
     apply::{Alarms, Applier, ReplicatedState},
     auth::{AuthStore, SimpleTokens, Tokens},
     bolt,
-    cli::config_of,
     clock::SystemClock,
+    config::Settings,
     disk::RealDisk,
     lease::Lessor,
     members::{Member, Members},
@@ -23,8 +22,9 @@ use revgate::{
     wal,
     watch::{Hub, HubOptions},
 };
+use bytes::Bytes;
 
-use crate::counted;
+use super::counted;
 
 const TIMES: u64 = 500;
 /// Number of keys in the store before the measurement.
@@ -47,16 +47,16 @@ fn open_file(dir: &Path) -> bolt::Db {
 /// Creates a store with [`KEYS`] keys.
 fn store(dir: &Path, metrics: &Metrics) -> Store {
     let options = StoreOptions { commit_interval: NEVER, ..StoreOptions::default() };
-    let (store, _) = Store::open(open_file(dir), options, metrics).unwrap();
+    let (store, _) = Store::open(open_file(dir), None, options, metrics).unwrap();
     for number in 0..KEYS {
         let mut txn = store.write();
-        txn.put(key(number), Bytes::from_static(VALUE), 0, false).unwrap();
+        txn.put(key(number), Bytes::from_static(VALUE), 0).unwrap();
         txn.end();
     }
     store
 }
 
-pub(crate) fn apply_put(dir: &Path) -> u64 {
+pub(super) fn apply_put(dir: &Path) -> u64 {
     let metrics = Metrics::new();
     let (store, clock) = (store(dir, &metrics), Arc::new(SystemClock::new()));
     let member = Member {
@@ -68,6 +68,7 @@ pub(crate) fn apply_put(dir: &Path) -> u64 {
     };
     let hub = HubOptions {
         stream_bytes_max: 1 << 20,
+        borrowed_bytes_max: 0,
         progress_interval: NEVER,
         catch_up_revisions_max: 1000,
         catch_up_bytes_max: 1 << 20,
@@ -80,7 +81,7 @@ pub(crate) fn apply_put(dir: &Path) -> u64 {
         hub: Hub::start(store.clone(), hub, clock, &metrics),
         store,
     };
-    let mut applier = Applier::new(state, &config_of(&[]), &metrics);
+    let mut applier = Applier::new(state, &Settings::from_flags([""; 0]).unwrap(), &metrics);
     for number in 0..TIMES as usize {
         let put = pb::PutRequest { key: key(number), value: Bytes::from_static(VALUE), ..Default::default() };
         let command = [InternalRaftRequest { request: Some(Request::Put(put)), ..Default::default() }];
@@ -91,7 +92,7 @@ pub(crate) fn apply_put(dir: &Path) -> u64 {
     TIMES
 }
 
-pub(crate) fn store_get(dir: &Path) -> u64 {
+pub(super) fn store_get(dir: &Path) -> u64 {
     let store = store(dir, &Metrics::new());
     for number in 0..TIMES as usize {
         let key = key(number);
@@ -100,7 +101,7 @@ pub(crate) fn store_get(dir: &Path) -> u64 {
     TIMES
 }
 
-pub(crate) fn index_look_up(dir: &Path) -> u64 {
+pub(super) fn index_look_up(dir: &Path) -> u64 {
     let store = store(dir, &Metrics::new());
     let txn = store.write();
     for number in 0..TIMES as usize {
@@ -111,13 +112,13 @@ pub(crate) fn index_look_up(dir: &Path) -> u64 {
 }
 
 /// Puts new keys. The count also includes work other than the insertion into the index.
-pub(crate) fn index_insert(dir: &Path) -> u64 {
+pub(super) fn index_insert(dir: &Path) -> u64 {
     let store = store(dir, &Metrics::new());
     for number in KEYS..KEYS + TIMES as usize {
         let key = key(number);
         counted(|| {
             let mut txn = store.write();
-            txn.put(key.clone(), Bytes::from_static(VALUE), 0, false).unwrap();
+            txn.put(key.clone(), Bytes::from_static(VALUE), 0).unwrap();
             txn.end()
         });
     }
@@ -142,7 +143,7 @@ fn revision_key(revision: u64) -> [u8; 17] {
     key
 }
 
-pub(crate) fn bolt_get(dir: &Path) -> u64 {
+pub(super) fn bolt_get(dir: &Path) -> u64 {
     let db = open_file(dir);
     commit(&db, 0..KEYS as u64);
     let read = db.read().unwrap();
@@ -154,7 +155,7 @@ pub(crate) fn bolt_get(dir: &Path) -> u64 {
     TIMES
 }
 
-pub(crate) fn bolt_commit(dir: &Path) -> u64 {
+pub(super) fn bolt_commit(dir: &Path) -> u64 {
     const TIMES: u64 = 5;
     const PUTS: u64 = 1_000;
     let db = open_file(dir);
@@ -165,7 +166,7 @@ pub(crate) fn bolt_commit(dir: &Path) -> u64 {
     TIMES
 }
 
-pub(crate) fn wal_encode(_: &Path) -> u64 {
+pub(super) fn wal_encode(_: &Path) -> u64 {
     const TIMES: u64 = 50;
     const RECORDS: u64 = 64;
     // The instruction count of the checksum depends on the alignment of the data. Heap memory always has the same
