@@ -1,7 +1,9 @@
 //! Errors that clients can get, with their gRPC codes, HTTP statuses and texts.
 //!
-//! The texts are exactly etcd's, because clients match on them. Modules below `service` have their own error types for
-//! internal failures. Clients always get an [`ApiError`].
+//! The texts are exactly etcd's, because clients match on them. So do the command line and other members, which
+//! may run another release: a text never changes.
+//!
+//! Modules below `service` have their own error types for internal failures. Clients always get an [`ApiError`].
 
 use hyper::StatusCode;
 use thiserror::Error;
@@ -93,6 +95,21 @@ pub(crate) enum ApiError {
     /// The request needs more memory or work than one request may use. The text names the limit and what to do.
     #[error("etcdserver: request exceeds a limit: {0}")]
     LimitExceeded(String),
+    /// The number of leases has reached this limit.
+    #[error(
+        "etcdserver: request exceeds a limit: there are {0} leases, which is the most that can exist at once: revoke \
+         some"
+    )]
+    TooManyLeases(usize),
+    /// An addition has found another value in this key.
+    #[error("The value of '{0}' is not a whole number.")]
+    NotANumber(String),
+    /// The sum of an addition to this key is too large.
+    #[error("The value of '{0}' would exceed 64 bits.")]
+    Overflow(String),
+    /// A later request owns the lease of this one.
+    #[error("A later request with the same claim has replaced this one.")]
+    Replaced,
     /// The command was applied, but its response was dropped because too many large responses are waiting for their
     /// clients.
     #[error(
@@ -128,9 +145,12 @@ pub(crate) enum ApiError {
     FutureRevision,
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
-    /// The write exceeds the quota of a prefix. The text names the prefix and the limit.
-    #[error("etcdserver: mvcc: database space exceeded for {0}")]
+    /// The write exceeds the size that a quota allows. The text names the prefix and the limit, and gives advice.
+    #[error("etcdserver: mvcc: database space exceeded for {0}, {QUOTA_ADVICE}")]
     QuotaExceeded(String),
+    /// The write exceeds the rate that a quota allows. The text names the prefix and the limit.
+    #[error("etcdserver: mvcc: database space exceeded for {0}: write less often, {QUOTA_ADVICE}")]
+    RateExceeded(String),
     /// A file cannot grow. The text contains the file and the system's error.
     #[error(
         "etcdserver: the disk is full: {0}; writes that need space are refused: free space on the disk, or delete keys \
@@ -188,6 +208,9 @@ pub(crate) enum ApiError {
     /// [`ApiError::PermissionDenied`] with the forbidden keys. Not for etcd's API, whose clients compare the text.
     #[error("etcdserver: permission denied: {0}")]
     Forbidden(String),
+    /// The store is open, and does not serve this client. The text has the reason and the remedies.
+    #[error("etcdserver: permission denied: authentication is disabled, so {0}")]
+    NotServed(String),
     #[error("etcdserver: root user does not exist")]
     RootUserNotExist,
     /// Authentication cannot be enabled while the user `root` lacks the role `root`.
@@ -209,6 +232,12 @@ pub(crate) enum ApiError {
     AuthNotEnabled,
     #[error("etcdserver: invalid auth token")]
     InvalidAuthToken,
+    /// This member cannot verify OIDC tokens yet.
+    #[error("etcdserver: the keys of the token's issuer are unavailable")]
+    NoIssuerKeys,
+    /// A stream has ended with its OIDC token.
+    #[error("etcdserver: the token has expired or lost a permission, resume with a current one")]
+    TokenEnded,
     /// The client sent a password for a user that can only log in with a certificate.
     #[error("auth: authentication failed, password was given for no password user")]
     NoPasswordUser,
@@ -224,6 +253,8 @@ pub(crate) enum ApiError {
     MemberUrlsInvalid,
     #[error("etcdserver: member not found")]
     MemberNotFound,
+    #[error("this member was removed from the cluster: start it with --rejoin to add it again")]
+    MemberRemoved,
     #[error("etcdserver: member ID already exist")]
     MemberExists,
     #[error("etcdserver: Peer URLs already exists")]
@@ -302,87 +333,10 @@ pub(crate) enum ApiError {
     Internal(String),
 }
 
-/// A reason for a refusal that travels as text, because the released [`ApiError`] and the messages between members have
-/// no field for it. Programs of other releases decide by these texts, so they must never change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
-    NoIssuerKeys,
-    TokenEnded,
-    /// The watches of all streams have reached their limit. The text continues with the limit.
-    WatchesFull,
-    /// A write exceeds the rate of a quota. The text follows the prefix and the limit.
-    RateExceeded,
-    MemberRemoved,
-    /// The receiver runs a release that lacks the call.
-    UnknownMethod,
-    /// The number of leases has reached its limit. The text follows the limit.
-    LeasesFull,
-    /// An addition has found another value. The text follows the key.
-    NotANumber,
-    /// The sum of an addition is too large. The text follows the key.
-    Overflow,
-    /// A later request with the same claim owns the lease.
-    Replaced,
-    /// The store is open, and does not serve this client. The text continues with the remedies.
-    NotServed,
-}
-
 /// The end of each refusal by the quota of a prefix.
-pub(crate) const QUOTA_ADVICE: &str = ", or raise the limit with revgate quota set";
-
-impl Reason {
-    pub(crate) const fn text(self) -> &'static str {
-        match self {
-            Reason::NoIssuerKeys => "etcdserver: the keys of the token's issuer are unavailable",
-            Reason::TokenEnded => "etcdserver: the token has expired or lost a permission, resume with a current one",
-            Reason::WatchesFull => "etcdserver: too many watches on this member",
-            Reason::RateExceeded => "write less often",
-            Reason::MemberRemoved => "this member was removed from the cluster: start it with --rejoin to add it again",
-            Reason::UnknownMethod => "etcdserver: unknown method",
-            Reason::LeasesFull => "leases, which is the most that can exist at once: revoke some",
-            Reason::NotANumber => "is not a whole number.",
-            Reason::Overflow => "would exceed 64 bits.",
-            Reason::Replaced => "A later request with the same claim has replaced this one.",
-            Reason::NotServed => "etcdserver: permission denied: authentication is disabled",
-        }
-    }
-
-    /// Returns true if a message gives this reason. Only its start or its end counts, because the rest can name a key.
-    pub(crate) fn is_in(self, message: &str) -> bool {
-        match self {
-            Reason::NoIssuerKeys | Reason::TokenEnded | Reason::UnknownMethod | Reason::Replaced => {
-                message == self.text()
-            }
-            Reason::WatchesFull | Reason::NotServed => message.starts_with(self.text()),
-            Reason::RateExceeded => message.trim_end_matches(QUOTA_ADVICE).ends_with(self.text()),
-            Reason::MemberRemoved | Reason::LeasesFull | Reason::NotANumber | Reason::Overflow => {
-                message.ends_with(self.text())
-            }
-        }
-    }
-}
+pub(crate) const QUOTA_ADVICE: &str = "or raise the limit with revgate quota set";
 
 impl ApiError {
-    /// Returns the error of a member that cannot verify OIDC tokens yet.
-    pub(crate) fn no_issuer_keys() -> ApiError {
-        ApiError::WatchRefused(Reason::NoIssuerKeys.text().into())
-    }
-
-    /// Returns the error that ends a stream with its OIDC token.
-    pub(crate) fn token_ended() -> ApiError {
-        ApiError::WatchRefused(Reason::TokenEnded.text().into())
-    }
-
-    /// Returns the error of a request whose lease a later request has taken over.
-    pub(crate) fn replaced() -> ApiError {
-        ApiError::Malformed(Reason::Replaced.text().into())
-    }
-
-    /// Returns true if the text of a refusal gives this reason.
-    pub(crate) fn has_reason(&self, reason: Reason) -> bool {
-        matches!(self, ApiError::Malformed(text) | ApiError::LimitExceeded(text) if reason.is_in(text))
-    }
-
     /// Returns true if a write that failed with this error has changed nothing. After any other error, the outcome is
     /// unknown: the write may have been applied, or may still be applied.
     pub(crate) fn is_refusal(&self) -> bool {
@@ -417,6 +371,10 @@ impl ApiError {
             | ApiError::InvalidSortOption
             | ApiError::RequestTooLarge
             | ApiError::LimitExceeded(_)
+            | ApiError::TooManyLeases(_)
+            | ApiError::NotANumber(_)
+            | ApiError::Overflow(_)
+            | ApiError::Replaced
             | ApiError::MemberUrlsInvalid
             | ApiError::DowngradeVersionFormat
             | ApiError::DowngradeVersionInvalid
@@ -436,6 +394,7 @@ impl ApiError {
             ApiError::MessageTooLarge { .. }
             | ApiError::NoSpace
             | ApiError::QuotaExceeded(_)
+            | ApiError::RateExceeded(_)
             | ApiError::BackendBusy
             | ApiError::DefragmentFailed(_)
             // Clients back off after this code (HTTP 429), but give up or fail over after Unknown, which etcd returns.
@@ -454,6 +413,7 @@ impl ApiError {
             | ApiError::TooManyLearners
             | ApiError::MemberNotLearner
             | ApiError::LearnerNotReady
+            | ApiError::MemberRemoved
             | ApiError::MembershipRefused(_)
             | ApiError::BadLeaderTransferee
             | ApiError::DowngradeInProgress
@@ -473,14 +433,18 @@ impl ApiError {
             | ApiError::RoleNotGranted
             | ApiError::PermissionNotGranted
             | ApiError::AuthNotEnabled => Code::FailedPrecondition,
-            ApiError::WatchRefused(text) if Reason::NoIssuerKeys.is_in(text) || Reason::TokenEnded.is_in(text) => Code::Unavailable,
-            ApiError::PermissionDenied | ApiError::Forbidden(_) | ApiError::WatchRefused(_) => Code::PermissionDenied,
+            ApiError::PermissionDenied
+            | ApiError::Forbidden(_)
+            | ApiError::NotServed(_)
+            | ApiError::WatchRefused(_) => Code::PermissionDenied,
             ApiError::InvalidAuthToken => Code::Unauthenticated,
             ApiError::NoLeader
             | ApiError::LeaderChanged
             // A full disk is temporary, and other members may have space: clients should retry, possibly elsewhere.
             | ApiError::DiskFull(_)
             | ApiError::AnswerDropped { .. }
+            | ApiError::NoIssuerKeys
+            | ApiError::TokenEnded
             | ApiError::UnhealthyCluster
             | ApiError::Stopped
             | ApiError::Timeout
@@ -490,35 +454,6 @@ impl ApiError {
             ApiError::MethodNotAllowed | ApiError::Unimplemented(_) => Code::Unimplemented,
             ApiError::Canceled => Code::Canceled,
             ApiError::Internal(_) => Code::Internal,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Reason::*, *};
-
-    #[test]
-    fn the_texts_of_earlier_releases_keep_their_reasons() {
-        let quota = "etcdserver: mvcc: database space exceeded for";
-        let advice = "or raise the limit with revgate quota set";
-        let removed = "this member was removed from the cluster: start it with --rejoin to add it again";
-        let cases: [(&str, &[Reason]); 8] = [
-            ("etcdserver: the keys of the token's issuer are unavailable", &[NoIssuerKeys]),
-            ("etcdserver: the token has expired or lost a permission, resume with a current one", &[TokenEnded]),
-            ("etcdserver: too many watches on this member: together they may take 256 MiB", &[WatchesFull]),
-            (
-                &format!("{quota} 'a/': its quota allows 5 writes per second: write less often, {advice}"),
-                &[RateExceeded],
-            ),
-            (&format!("{quota} 'per second: write less often': its quota allows 1 key: delete keys, {advice}"), &[]),
-            (&ApiError::MembershipRefused(removed.into()).to_string(), &[MemberRemoved]),
-            (&ApiError::UnknownMethod.to_string(), &[UnknownMethod]),
-            ("etcdserver: too many watches on this stream", &[]),
-        ];
-        for (text, expected) in cases {
-            let all = [NoIssuerKeys, TokenEnded, WatchesFull, RateExceeded, MemberRemoved, UnknownMethod];
-            assert_eq!(Vec::from_iter(all.into_iter().filter(|reason| reason.is_in(text))), expected, "{text}");
         }
     }
 }

@@ -287,7 +287,7 @@ impl OidcTokens {
             tracing::warn!(%reason, issuer, audience, subject, key_id, "refused a token");
         }
         match reason {
-            Refusal::NoKeys => ApiError::no_issuer_keys(),
+            Refusal::NoKeys => ApiError::NoIssuerKeys,
             Refusal::Unbound => ApiError::PermissionDenied,
             _ => ApiError::InvalidAuthToken,
         }

@@ -71,7 +71,7 @@ impl Settings {
                 "to require a password, enable authentication in etcd",
             ),
         };
-        format!("authentication is disabled, so {reason}: {remedy}; {ALLOW_CLIENTS}")
+        format!("{reason}: {remedy}; {ALLOW_CLIENTS}")
     }
 
     /// Fails if other machines can use the peer port without a certificate. A peer can read and change all data.

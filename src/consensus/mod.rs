@@ -39,7 +39,7 @@ pub(crate) use self::{
     membership::MembershipDraft,
     network::{
         transport::{PeerCall, PeerError, Transport},
-        wire::{read_refusal, refusal},
+        wire::{read_membership_refusal, refusal},
     },
     proposer::ProposalCost,
     raft_thread::{ConsensusOptions, Identity},

@@ -20,7 +20,7 @@ use prost::Message as _;
 use self::table::LeaseTable;
 use crate::{
     clock::Clock,
-    error::{ApiError, Reason},
+    error::ApiError,
     memory::{
         MemoryAccount, Use,
         costs::{LEASE_BYTES, LEASE_PEAK_BYTES},
@@ -340,12 +340,7 @@ fn check_capacity(table: &LeaseTable, added: usize) -> Result<(), ApiError> {
     if added == 0 || table.len() + added <= LEASES_MAX {
         return Ok(());
     }
-    Err(too_many(LEASES_MAX))
-}
-
-/// Returns the error for a further lease beside `leases_max` others.
-pub(crate) fn too_many(leases_max: usize) -> ApiError {
-    ApiError::LimitExceeded(format!("there are {leases_max} {}", Reason::LeasesFull.text()))
+    Err(ApiError::TooManyLeases(LEASES_MAX))
 }
 
 /// Returns the write that stores a lease that a client has granted.

@@ -124,7 +124,7 @@ impl LeaseTable {
     /// Returns a lease if it has the given owner.
     pub(super) fn owned(&self, OwnedLease { id, owner }: OwnedLease) -> Result<&Lease, ApiError> {
         let lease = self.get(id).ok_or(ApiError::LeaseNotFound)?;
-        if self.owner_of(id) == owner { Ok(lease) } else { Err(ApiError::replaced()) }
+        if self.owner_of(id) == owner { Ok(lease) } else { Err(ApiError::Replaced) }
     }
 
     /// Returns a lease that has not expired. Fails if this member is not the primary.

@@ -283,7 +283,7 @@ fn refuses_more_leases_than_the_limit() {
     for id in 1..=LEASES_MAX as i64 {
         lessor.grant(id, 10).unwrap();
     }
-    assert!(matches!(lessor.grant(-1, 10), Err(ApiError::LimitExceeded(_))));
+    assert!(matches!(lessor.grant(-1, 10), Err(ApiError::TooManyLeases(_))));
     lessor.revoke(1).unwrap();
     lessor.grant(-1, 10).unwrap();
 }

@@ -7,11 +7,7 @@ use futures_util::{StreamExt as _, future, stream::FuturesUnordered};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{Core, WorkKind};
-use crate::{
-    apply::Applied,
-    error::{ApiError, Reason},
-    proto::command::OwnedLease,
-};
+use crate::{apply::Applied, error::ApiError, proto::command::OwnedLease};
 
 /// Interval at which the leader checks for expired leases, in milliseconds.
 const EXPIRY_INTERVAL_MILLIS: u64 = 500;
@@ -86,7 +82,7 @@ async fn revoke(core: &Core, lease: OwnedLease, term: u64) -> Option<(i64, ApiEr
             }
             // A client has ended the lease in the meantime, and may have created it again with the same claim.
             Err(ApiError::LeaseNotFound) => return None,
-            Err(error) if error.has_reason(Reason::Replaced) => return None,
+            Err(ApiError::Replaced) => return None,
             Err(error) => return Some((lease.id, error)),
         }
     }

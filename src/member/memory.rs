@@ -56,7 +56,7 @@ impl Core {
                 let [leases, leases_max] = self.limits.leases.usage();
                 // Apply checks the fixed limit, with the current number of leases.
                 let is_full = leases >= leases_max && leases_max < lease::LEASES_MAX;
-                if is_full { Err(lease::too_many(leases_max)) } else { Ok(()) }
+                if is_full { Err(ApiError::TooManyLeases(leases_max)) } else { Ok(()) }
             }
             Request::AuthUserAdd(_)
             | Request::AuthRoleAdd(_)

@@ -22,9 +22,9 @@ use crate::{
     api::PeerServer,
     apply::ReplicatedState,
     config::{FirstStart, Settings},
-    consensus::{ConsensusError, Identity, PeerCall},
+    consensus::{ConsensusError, Identity, PeerCall, read_membership_refusal},
     disk::{self, Disk, OpenMode},
-    error::Reason,
+    error::ApiError,
     members::{Member, Members},
     mvcc::{LogPosition, Store},
     proto::peerpb::{
@@ -149,13 +149,13 @@ impl Discovery<'_> {
         loop {
             let error = match self.ask(&member).await? {
                 Ok(outcome) => return Ok(outcome),
-                Err(error) if Reason::MemberRemoved.is_in(&error) => return Err(self.not_listed()),
+                Err(ApiError::MemberRemoved) => return Err(self.not_listed()),
                 Err(error) => error,
             };
             if Instant::now() >= report_at {
                 tracing::warn!(
                     member = member.name,
-                    error,
+                    %error,
                     "waiting for a member: the first start needs all members, or a cluster with a leader"
                 );
                 report_at = Instant::now() + REPORT_INTERVAL;
@@ -179,7 +179,7 @@ impl Discovery<'_> {
     }
 
     /// Makes one attempt. The inner error is temporary.
-    async fn ask(&self, member: &Member) -> Result<Result<Outcome, String>, MemberError> {
+    async fn ask(&self, member: &Member) -> Result<Result<Outcome, ApiError>, MemberError> {
         if self.mode == FirstStart::Join {
             return Ok(self.join(member).await);
         }
@@ -198,16 +198,16 @@ impl Discovery<'_> {
             Err(error) if self.mode == FirstStart::Create => Ok(Err(error)),
             Ok(_) => Ok(self.join(member).await),
             Err(first) => Ok(self.join(member).await.map_err(|error| {
-                if error == first || Reason::MemberRemoved.is_in(&error) {
+                if error == first || error == ApiError::MemberRemoved {
                     error
                 } else {
-                    format!("cannot join: {error}; cannot create a cluster: {first}")
+                    refused(format!("cannot join: {error}; cannot create a cluster: {first}"))
                 }
             })),
         }
     }
 
-    async fn join(&self, via: &Member) -> Result<Outcome, String> {
+    async fn join(&self, via: &Member) -> Result<Outcome, ApiError> {
         let Settings { name, initial_cluster, initial_cluster_token, .. } = self.config;
         let peer_urls = initial_cluster.get(name).cloned().unwrap_or_default();
         let listed_urls = initial_cluster.values().flatten().cloned().collect();
@@ -226,18 +226,22 @@ impl Discovery<'_> {
             Response::Membership(ids) => {
                 Ok(Outcome::Joined(Identity { member_id: ids.member_id, cluster_id: ids.cluster_id }))
             }
-            _ => Err("unexpected response".into()),
+            _ => Err(refused("unexpected response")),
         }
     }
 
-    async fn call(&self, call: PeerCall<ControlResponse>) -> Result<Response, String> {
+    async fn call(&self, call: PeerCall<ControlResponse>) -> Result<Response, ApiError> {
         let limit = self.config.request_timeout() + self.config.election_timeout;
-        let response = timeout(limit, call).await.map_err(|_| "no response")?.map_err(|error| error.to_string())?;
-        match response.response.ok_or("empty response")? {
-            Response::Refusal(refusal) => Err(refusal.detail),
+        let response = timeout(limit, call).await.map_err(|_| refused("no response"))?.map_err(refused)?;
+        match response.response.ok_or_else(|| refused("empty response"))? {
+            Response::Refusal(refusal) => Err(read_membership_refusal(refusal)),
             response => Ok(response),
         }
     }
+}
+
+fn refused(reason: impl ToString) -> ApiError {
+    ApiError::MembershipRefused(reason.to_string())
 }
 
 struct RecordFile<'a> {

@@ -58,7 +58,7 @@ pub(crate) enum MemberError {
     )]
     NotEmptyForFollow { path: PathBuf },
     /// A listener accepts clients who need a login, but the store has none.
-    #[error("cannot serve the clients of {url}: {advice}")]
+    #[error("cannot serve the clients of {url}: authentication is disabled, so {advice}")]
     OpenStore { url: String, advice: String },
     /// The peer port would be open to other machines.
     #[error("--listen-peer-urls: {0}")]

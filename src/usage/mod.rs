@@ -22,7 +22,7 @@ pub(crate) use self::{
     activity::{Activity, WriteCounts, Writer},
     baseline::Baseline,
     quota::{PREFIX_BYTES_MAX, QUOTA_KEY_PREFIX, Quota},
-    quotas::{Effect, Quotas, Violation, exceeds_rate},
+    quotas::{Effect, Quotas, Violation},
     rate::RateReservation,
     scope::{Scope, name_text},
 };

@@ -24,7 +24,7 @@ use super::{
     scope::{Scope, name_text},
 };
 use crate::{
-    error::{ApiError, QUOTA_ADVICE, Reason},
+    error::ApiError,
     sort,
     sync::{Mutex, RwLock},
 };
@@ -35,13 +35,6 @@ const QUOTAS_MAX: usize = 10_000;
 const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 /// Kubernetes renews its leases by updating keys with these prefixes.
 const LEASE_PREFIXES: [&[u8]; 2] = [b"/registry/leases/", b"/registry/masterleases/"];
-
-const RATE_ADVICE: &str = Reason::RateExceeded.text();
-
-/// Returns true if a rate has refused a write. Members pass this error to each other as text.
-pub(crate) fn exceeds_rate(error: &ApiError) -> bool {
-    matches!(error, ApiError::QuotaExceeded(text) if Reason::RateExceeded.is_in(text))
-}
 
 /// The change of one key, with its sizes. A key that does not exist has no size.
 #[derive(Clone, Copy, Debug)]
@@ -134,20 +127,23 @@ impl Violation {
             1_024..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1_024.0),
             _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
         };
-        let (allowed, advice) = match self.limit {
-            Limit::Keys(0) | Limit::Bytes(0) => ("no growth".to_owned(), "use another prefix"),
-            Limit::WritesPerSecond(1) => ("1 write per second".to_owned(), RATE_ADVICE),
-            Limit::Keys(keys) => (format!("{keys} key{}", if keys == 1 { "" } else { "s" }), "delete keys"),
-            Limit::Bytes(bytes) => (size(bytes), "delete keys"),
-            Limit::WritesPerSecond(writes) => (format!("{writes} writes per second"), RATE_ADVICE),
-            Limit::BytesPerSecond(bytes) => (format!("{} per second", size(bytes)), RATE_ADVICE),
+        let (allowed, advice_for_size) = match self.limit {
+            Limit::Keys(0) | Limit::Bytes(0) => ("no growth".to_owned(), Some("use another prefix")),
+            Limit::WritesPerSecond(1) => ("1 write per second".to_owned(), None),
+            Limit::Keys(keys) => (format!("{keys} key{}", if keys == 1 { "" } else { "s" }), Some("delete keys")),
+            Limit::Bytes(bytes) => (size(bytes), Some("delete keys")),
+            Limit::WritesPerSecond(writes) => (format!("{writes} writes per second"), None),
+            Limit::BytesPerSecond(bytes) => (format!("{} per second", size(bytes)), None),
         };
         let description = format!("'{}': its quota allows {allowed}", self.scope);
-        let text = format!("{description}: {advice}{QUOTA_ADVICE}");
+        let error = match advice_for_size {
+            Some(advice) => ApiError::QuotaExceeded(format!("{description}: {advice}")),
+            None => ApiError::RateExceeded(description.clone()),
+        };
         self.rule.violations.fetch_add(1, Ordering::Relaxed);
         let mut unreported = self.rule.unreported.lock();
         *unreported = Some((unreported.as_ref().map_or(0, |(count, _)| *count) + 1, description));
-        ApiError::QuotaExceeded(text)
+        error
     }
 }
 

@@ -63,9 +63,8 @@ pub(crate) enum CreateError {
     StreamFull,
     /// The watches of all streams would use more than `ALL_WATCHES_BYTES_MAX`, or than the memory allows.
     #[error(
-        "{}: together they may take {} MiB, or less with little memory (the limit watch_bytes), 1 KiB and the key for \
-         each; cancel watches",
-        crate::error::Reason::WatchesFull.text(),
+        "etcdserver: too many watches on this member: together they may take {} MiB, or less with little memory (the \
+         limit watch_bytes), 1 KiB and the key for each; cancel watches",
         ALL_WATCHES_BYTES_MAX >> 20
     )]
     MemberFull,

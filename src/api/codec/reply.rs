@@ -16,8 +16,8 @@ use hyper::{
     header::{CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE},
 };
 
-use super::headers::set_text;
 use super::{
+    headers::set_text,
     shared_text::{SharedLines, SharedText},
     write,
 };
@@ -209,7 +209,46 @@ pub(crate) mod tests {
                  delete keys and compact",
             ),
             (ApiError::NoSpace, 8, 429, "etcdserver: mvcc: database space exceeded"),
-            (ApiError::QuotaExceeded("'a/'".into()), 8, 429, "etcdserver: mvcc: database space exceeded for 'a/'"),
+            (
+                ApiError::QuotaExceeded("'a/': delete keys".into()),
+                8,
+                429,
+                "etcdserver: mvcc: database space exceeded for 'a/': delete keys, or raise the limit with revgate quota set",
+            ),
+            (
+                ApiError::RateExceeded("'a/'".into()),
+                8,
+                429,
+                "etcdserver: mvcc: database space exceeded for 'a/': write less often, or raise the limit with revgate quota set",
+            ),
+            (
+                ApiError::TooManyLeases(7),
+                3,
+                400,
+                "etcdserver: request exceeds a limit: there are 7 leases, which is the most that can exist at once: revoke some",
+            ),
+            (ApiError::NotANumber("a".into()), 3, 400, "The value of 'a' is not a whole number."),
+            (ApiError::Overflow("a".into()), 3, 400, "The value of 'a' would exceed 64 bits."),
+            (ApiError::Replaced, 3, 400, "A later request with the same claim has replaced this one."),
+            (
+                ApiError::NotServed("x".into()),
+                7,
+                403,
+                "etcdserver: permission denied: authentication is disabled, so x",
+            ),
+            (ApiError::NoIssuerKeys, 14, 503, "etcdserver: the keys of the token's issuer are unavailable"),
+            (
+                ApiError::TokenEnded,
+                14,
+                503,
+                "etcdserver: the token has expired or lost a permission, resume with a current one",
+            ),
+            (
+                ApiError::MemberRemoved,
+                9,
+                400,
+                "this member was removed from the cluster: start it with --rejoin to add it again",
+            ),
             (ApiError::LeaseNotFound, 5, 404, "etcdserver: requested lease not found"),
             (ApiError::LeaseExists, 9, 400, "etcdserver: lease already exists"),
             (ApiError::LeaseTtlTooLarge, 11, 400, "etcdserver: too large lease TTL"),

@@ -257,7 +257,7 @@ impl Connection {
         }
         let advice = self.api.services.core.settings.login_advice();
         self.api.access.log_refused_client(self.peer().ip(), &advice);
-        ApiError::Forbidden(advice)
+        ApiError::NotServed(advice)
     }
 
     /// Returns the facts for the check of host names, or `None` with TLS: the client has verified the name.

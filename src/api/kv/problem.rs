@@ -16,8 +16,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     api::{codec::reply, connection::state::Api, request::credentials::token_cookie},
-    error::{ApiError, Code, Reason},
-    usage::exceeds_rate,
+    error::{ApiError, Code},
 };
 
 /// Header with the current revision of the store.
@@ -133,15 +132,19 @@ pub(super) fn of_service(error: &ApiError, advice: Option<String>, api: &Api, ki
     let RequestKind { is_read, is_script } = kind;
     let (status, code) = match (error, error.code()) {
         (ApiError::NoSpace | ApiError::DiskFull(_), _) => (StatusCode::INSUFFICIENT_STORAGE, "no_space"),
-        (ApiError::QuotaExceeded(_), _) => (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded"),
-        _ if error.has_reason(Reason::NotANumber) || error.has_reason(Reason::Overflow) => {
-            (StatusCode::CONFLICT, "not_a_number")
+        (ApiError::QuotaExceeded(_) | ApiError::RateExceeded(_), _) => {
+            (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded")
         }
-        _ if error.has_reason(Reason::Replaced) => (StatusCode::CONFLICT, "replaced"),
+        (ApiError::NotANumber(_) | ApiError::Overflow(_), _) => (StatusCode::CONFLICT, "not_a_number"),
+        (ApiError::Replaced, _) => (StatusCode::CONFLICT, "replaced"),
         (ApiError::Compacted | ApiError::PageExpired { .. }, _) => (StatusCode::GONE, "compacted"),
-        (ApiError::RequestTooLarge | ApiError::MessageTooLarge { .. } | ApiError::LimitExceeded(_), _) => {
-            (StatusCode::PAYLOAD_TOO_LARGE, "too_large")
-        }
+        (
+            ApiError::RequestTooLarge
+            | ApiError::MessageTooLarge { .. }
+            | ApiError::LimitExceeded(_)
+            | ApiError::TooManyLeases(_),
+            _,
+        ) => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
         (ApiError::CredentialsMissing | ApiError::AuthFailed, _) | (_, Code::Unauthenticated) => {
             (StatusCode::UNAUTHORIZED, "unauthenticated")
         }
@@ -162,7 +165,7 @@ pub(super) fn of_service(error: &ApiError, advice: Option<String>, api: &Api, ki
     let problem = Problem { read_revision, ..Problem::new(status, code, detail(error, advice)) };
     match status {
         StatusCode::GONE => Problem { compact_revision: Some(api.services.kv.compact_revision()), ..problem },
-        _ if exceeds_rate(error) => {
+        _ if matches!(error, ApiError::RateExceeded(_)) => {
             Problem { limit: Some("rate"), ..problem }.with_header(RETRY_AFTER, reply::RETRY_AFTER_SECS)
         }
         _ if matches!(error, ApiError::QuotaExceeded(_)) => Problem { limit: Some("size"), ..problem },

@@ -234,7 +234,9 @@ async fn send_events(client: &mut Client<'_>, watch: &mut WatchStream) -> Result
 /// Returns the failure that tells a client what to do after the end of its watch.
 fn explain(error: ApiError, watch: &mut WatchStream) -> Failure {
     match error {
-        ApiError::WatchRefused(reason) => watch.take_revocation().map_or_else(|| unavailable(reason), Failure::from),
+        ApiError::WatchRefused(_) | ApiError::TokenEnded | ApiError::NoIssuerKeys => {
+            watch.take_revocation().map_or_else(|| unavailable(error.to_string()), Failure::from)
+        }
         error => error.into(),
     }
 }

@@ -36,7 +36,7 @@ use crate::{
         },
     },
     apply::Reservation,
-    error::{ApiError, Reason},
+    error::ApiError,
     limits::LimitKind,
     member::NO_WAY_BACK,
     members::FEATURE_LEVEL,
@@ -367,7 +367,7 @@ impl Call {
     /// Records the result and the duration of the call. A stream records its own when it ends.
     pub(crate) fn finish(mut self, mut status: StatusCode, error: Option<&ApiError>) {
         self.record.set_result(error);
-        if error.is_some_and(|error| error.has_reason(Reason::LeasesFull)) {
+        if matches!(error, Some(ApiError::TooManyLeases(_))) {
             self.admission.refused_by = LimitKind::Leases.name().into();
             self.record_refusal();
         }

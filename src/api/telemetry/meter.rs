@@ -194,11 +194,11 @@ impl CallMeter {
     pub(crate) fn set_result(&mut self, failure: Option<&ApiError>, waits_for_clients: bool) {
         self.code = failure.map_or(Code::Ok, ApiError::code);
         // The end of a token is no failure of the server.
-        if self.code == Code::Unavailable && failure == Some(&ApiError::token_ended()) {
+        if matches!(failure, Some(ApiError::TokenEnded)) {
             self.code = Code::Unauthenticated;
         }
         self.excuse = match failure {
-            Some(ApiError::QuotaExceeded(_)) => Some(Excuse::QuotaExceeded),
+            Some(ApiError::QuotaExceeded(_) | ApiError::RateExceeded(_)) => Some(Excuse::QuotaExceeded),
             Some(ApiError::DeadlineExceeded) if waits_for_clients => Some(Excuse::WaitExpired),
             _ => None,
         };

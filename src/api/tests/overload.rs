@@ -60,7 +60,7 @@ async fn a_full_member_lets_a_new_stream_reconnect() {
                 }
             };
             sessions.push(session);
-            if crate::error::Reason::WatchesFull.is_in(&reason) {
+            if reason == crate::watch::CreateError::MemberFull.to_string() {
                 break;
             }
         }

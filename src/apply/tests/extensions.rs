@@ -56,7 +56,7 @@ fn a_former_owner_neither_writes_nor_revokes() {
     let revoke = Request::LeaseRevoke(LeaseRevokeRequest { id: 7 });
     let of = |owner| Extension::requiring(OwnedLease { id: 7, owner });
     for request in [put_in_txn("a"), revoke.clone()] {
-        assert_eq!(fixture.apply_extended(request, &of(1)).unwrap_err(), ApiError::replaced());
+        assert_eq!(fixture.apply_extended(request, &of(1)).unwrap_err(), ApiError::Replaced);
     }
     fixture.apply_extended(revoke, &of(2)).unwrap();
     assert_eq!(fixture.apply_extended(put_in_txn("a"), &of(2)).unwrap_err(), ApiError::LeaseNotFound);

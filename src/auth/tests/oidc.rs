@@ -67,7 +67,7 @@ impl Rig {
         };
         self.store.user_add(&user).unwrap();
         self.grant_role(WEB, "reader").unwrap();
-        assert_eq!(self.owner(&key.token(json!({}))), Err(ApiError::no_issuer_keys()));
+        assert_eq!(self.owner(&key.token(json!({}))), Err(ApiError::NoIssuerKeys));
         self.publish(json!([7, {"kty": "RSA"}, {"kty": "oct", "kid": "k", "k": "c2VjcmV0"}, key.1]));
         self
     }

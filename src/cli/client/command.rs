@@ -18,7 +18,7 @@ use crate::{
         output::{EXIT_FAILED, failed},
         process::signals,
     },
-    error::{ApiError, Reason},
+    error::ApiError,
     task,
 };
 
@@ -123,7 +123,7 @@ fn advice(error: &ClientError) -> &'static str {
         ClientError::Refused { status, .. } if *status == 401 || error.is(&ApiError::CredentialsMissing) => {
             ". To log in, use --user"
         }
-        ClientError::Refused { status: 403, .. } if !error.has_reason(Reason::NotServed) => {
+        ClientError::Refused { status: 403, .. } if !error.is(&ApiError::NotServed(String::new())) => {
             ". To see the permissions, run: revgate user ls USER, and revgate role ls ROLE. A service account needs \
              revgate role bind"
         }

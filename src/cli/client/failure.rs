@@ -4,7 +4,10 @@
 //! text counts, because the rest can name a key.
 
 use super::error::ClientError;
-use crate::error::{ApiError, Code, Reason};
+use crate::{
+    error::{ApiError, Code, QUOTA_ADVICE},
+    watch::CreateError,
+};
 
 /// Each refusal of etcd or revgate begins with some of these names.
 const SOURCES: [&str; 4] = ["etcdserver: ", "mvcc: ", "auth: ", "grpc: "];
@@ -59,8 +62,9 @@ impl ClientError {
         self.begins_with(without_sources(&error.to_string()))
     }
 
-    pub(in crate::cli) fn has_reason(&self, reason: Reason) -> bool {
-        self.message().is_some_and(|message| reason.is_in(message))
+    /// Returns true if a quota has refused a write for its rate. Here the end counts, because the start names a prefix.
+    pub(in crate::cli) fn exceeds_rate(&self) -> bool {
+        self.message().is_some_and(|message| message.ends_with(&format!("write less often, {QUOTA_ADVICE}")))
     }
 
     /// Returns true if the token is invalid or missing. It is missing after a login that was interrupted.
@@ -77,7 +81,7 @@ impl ClientError {
 
     /// Returns true if a stream has ended with its token.
     pub(super) fn has_ended_token(&self) -> bool {
-        self.begins_with(without_sources(Reason::TokenEnded.text()))
+        self.is(&ApiError::TokenEnded)
     }
 
     /// Returns true if the revision of a read is compacted.
@@ -136,7 +140,8 @@ pub(super) fn of_stream(code: u8, message: String) -> ClientError {
 pub(super) fn of_cancellation(reason: String) -> ClientError {
     let is_unavailable = split_status(&reason).is_some_and(|(code, _)| code == Code::Unavailable.name());
     let canceled = ClientError::Canceled(reason.clone());
-    if is_unavailable || canceled.is(&ApiError::TooManyRequests) || canceled.has_reason(Reason::WatchesFull) {
+    let lacks_memory = reason == CreateError::MemberFull.to_string();
+    if is_unavailable || canceled.is(&ApiError::TooManyRequests) || lacks_memory {
         return ClientError::Refused { status: Code::Unavailable.http_status(), message: reason };
     }
     canceled

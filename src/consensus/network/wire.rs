@@ -124,3 +124,27 @@ pub(crate) fn read_refusal(refusal: &pb::Refusal) -> ApiError {
         Reason::Other => ApiError::Internal(format!("the leader refused the request: {}", refusal.detail)),
     }
 }
+
+/// Returns the error for a refused join or change of the membership. The message has no reason for most of these, so
+/// their text names them.
+pub(crate) fn read_membership_refusal(refusal: pb::Refusal) -> ApiError {
+    if refusal.reason() != Reason::Other {
+        return read_refusal(&refusal);
+    }
+    // All other errors of a change have the same code as `MembershipRefused`.
+    let others = [
+        ApiError::MemberNotFound,
+        ApiError::MemberRemoved,
+        ApiError::UnhealthyCluster,
+        ApiError::NoLeader,
+        ApiError::LeaderChanged,
+        ApiError::Timeout,
+        ApiError::TimeoutWaitApplied,
+        ApiError::Stopped,
+        ApiError::Corrupt,
+    ];
+    others
+        .into_iter()
+        .find(|error| error.to_string() == refusal.detail)
+        .unwrap_or(ApiError::MembershipRefused(refusal.detail))
+}

@@ -63,7 +63,9 @@ impl Error {
             | (_, Code::PermissionDenied | Code::Unauthenticated) => ErrorKind::PermissionDenied,
             (ApiError::Compacted, _) => ErrorKind::Compacted,
             (ApiError::LeaseNotFound, _) => ErrorKind::LeaseNotFound,
-            (ApiError::NoSpace | ApiError::DiskFull(_) | ApiError::QuotaExceeded(_), _) => ErrorKind::NoSpace,
+            (ApiError::NoSpace | ApiError::DiskFull(_) | ApiError::QuotaExceeded(_) | ApiError::RateExceeded(_), _) => {
+                ErrorKind::NoSpace
+            }
             (ApiError::Stopped, _) => ErrorKind::Stopped,
             (ApiError::AuthOldRevision | ApiError::NotLeader, _)
             | (_, Code::Unavailable | Code::ResourceExhausted | Code::DeadlineExceeded) => ErrorKind::Unavailable,

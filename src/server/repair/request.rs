@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{plan, site::Site, stored};
 use crate::{
     api::PeerServer,
-    error::Reason,
+    consensus::read_membership_refusal,
+    error::ApiError,
     features::repair::{Past, describe_choices},
     members::{Member, Members},
     metrics::Metrics,
@@ -217,10 +218,10 @@ impl Closed {
         while let Some((name, result)) = calls.next().await {
             let refusal = match result.map(|result| result.map(|response| response.response)) {
                 Ok(Ok(Some(Response::Membership(_)))) => return Ok(Outcome::Replaced { is_dispensable }),
-                Ok(Ok(Some(Response::Refusal(refusal)))) if Reason::MemberRemoved.is_in(&refusal.detail) => {
-                    return Ok(Outcome::Removed);
-                }
-                Ok(Ok(Some(Response::Refusal(refusal)))) => refusal.detail,
+                Ok(Ok(Some(Response::Refusal(refusal)))) => match read_membership_refusal(refusal) {
+                    ApiError::MemberRemoved => return Ok(Outcome::Removed),
+                    error => error.to_string(),
+                },
                 Ok(Ok(_)) => "unexpected response".into(),
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "no response".into(),

@@ -13,8 +13,8 @@ use tokio::{
 
 use crate::{
     config::VOTERS_MAX,
-    consensus::{MembershipDraft, read_refusal},
-    error::{ApiError, Reason},
+    consensus::{MembershipDraft, read_membership_refusal},
+    error::ApiError,
     features::repair::disarm_corrupt_alarms,
     member::{Core, WorkKind},
     members::{Feature, Member, NewMember, checked_peer_urls},
@@ -71,7 +71,7 @@ impl Membership {
         let request = Request::Membership(pb::MembershipRequest { change: Some(change) });
         match self.core.consensus.forward(request, self.core.request_timeout).await? {
             Response::Membership(response) => Ok(response.member_id),
-            Response::Refusal(refusal) => Err(leader_error(refusal)),
+            Response::Refusal(refusal) => Err(read_membership_refusal(refusal)),
             _ => Err(ApiError::Internal("the leader sent an unexpected response".into())),
         }
     }
@@ -256,7 +256,7 @@ impl Membership {
         // A process without data names no cluster. It can be a removed member only if there is one.
         let may_be_removed = |cluster_id| cluster_id != 0 || self.core.members.has_removed();
         if request.repair.is_some_and(|repair| !repair.may_rejoin && may_be_removed(repair.cluster_id)) {
-            return Err(refused(Reason::MemberRemoved.text()));
+            return Err(ApiError::MemberRemoved);
         }
         Ok(())
     }
@@ -350,26 +350,4 @@ fn check_voter_count(voters: usize) -> Result<(), ApiError> {
 
 fn refused(reason: impl Into<String>) -> ApiError {
     ApiError::MembershipRefused(reason.into())
-}
-
-/// Returns the error of the leader, so that clients get the same code and text from every member.
-fn leader_error(refusal: pb::Refusal) -> ApiError {
-    if refusal.reason() != pb::refusal::Reason::Other {
-        return read_refusal(&refusal);
-    }
-    if Reason::UnknownMethod.is_in(&refusal.detail) {
-        return refused("the leader runs an older version: upgrade it first");
-    }
-    // All other errors of a change have the same code as `MembershipRefused`.
-    let others = [
-        ApiError::MemberNotFound,
-        ApiError::UnhealthyCluster,
-        ApiError::NoLeader,
-        ApiError::LeaderChanged,
-        ApiError::Timeout,
-        ApiError::TimeoutWaitApplied,
-        ApiError::Stopped,
-        ApiError::Corrupt,
-    ];
-    others.into_iter().find(|error| error.to_string() == refusal.detail).unwrap_or_else(|| refused(refusal.detail))
 }

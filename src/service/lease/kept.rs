@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::LeaseService;
 use crate::{
-    error::{ApiError, Code, Reason},
+    error::{ApiError, Code},
     member::{Caller, WorkKind},
     proto::{
         command::{NewLease, OwnedLease},
@@ -215,7 +215,7 @@ impl KeptLease {
             _ => core.commit_revocation(WorkKind::CleanUp, self.owned(), 0).await,
         };
         match revoked {
-            Err(error) if error != ApiError::LeaseNotFound && !error.has_reason(Reason::Replaced) => Err(error),
+            Err(error) if !matches!(error, ApiError::LeaseNotFound | ApiError::Replaced) => Err(error),
             _ => Ok(()),
         }
     }

@@ -73,7 +73,7 @@ impl TokenGuard {
         };
         self.was_valid |= is_valid || !watches.is_empty();
         let has_ended = self.was_valid && !(is_valid && watches.take_revoked(core, caller).is_empty());
-        (has_ended || self.has_sent_progress).then(ApiError::token_ended)
+        (has_ended || self.has_sent_progress).then_some(ApiError::TokenEnded)
     }
 
     pub(super) fn record(&mut self, delivery: &Delivery) {

@@ -198,8 +198,13 @@ fn errors() -> BTreeMap<u16, Vec<ApiError>> {
         let error = match error {
             // Only gRPC's health service returns this error.
             ApiError::UnknownService => continue,
-            // Only the plain API returns this error, in its own form.
-            ApiError::Forbidden(_) => continue,
+            // Only the plain API returns these errors, in its own form.
+            ApiError::Forbidden(_) | ApiError::NotANumber(_) | ApiError::Overflow(_) | ApiError::Replaced => continue,
+            // Only other members get this error.
+            ApiError::MemberRemoved => continue,
+            ApiError::NotServed(_) => {
+                ApiError::NotServed("only clients on the machine of this member are served".into())
+            }
             ApiError::Malformed(_) => ApiError::Malformed("malformed request: malformed base64 at byte 7".into()),
             ApiError::Unimplemented(_) => ApiError::Unimplemented("not to be had here".into()),
             ApiError::DefragmentFailed(_) => ApiError::DefragmentFailed("no space left on device".into()),

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     cli::client::{Client, ClientError, CommandError},
-    error::{ApiError, Reason},
+    error::ApiError,
     proto::etcdserverpb::{
         Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, TxnResponse,
         compare::{CompareResult, CompareTarget, TargetUnion},
@@ -197,7 +197,7 @@ async fn send(client: &Client, request: &TxnRequest) -> Result<TxnResponse, Clie
     let deadline = Instant::now() + RATE_WAIT_MAX;
     loop {
         match client.call_once("/v3/kv/txn", request).await {
-            Err(error) if error.has_reason(Reason::RateExceeded) && Instant::now() < deadline => {
+            Err(error) if error.exceeds_rate() && Instant::now() < deadline => {
                 sleep(RATE_PAUSE).await;
             }
             outcome => return outcome,
