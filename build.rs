@@ -93,7 +93,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out_dir.join("privatepb.rs"), &code[&Module::from_protobuf_package_name("privatepb")])?;
     files.file.retain(|file| file.package() != "privatepb");
     let mut config = prost_build::Config::new();
-    config.boxed(".peerpb.ControlResponse.response.report");
+    config.boxed(".peerpb.ControlResponse.response.report").boxed(".revgatepb.Command.extension");
     config.bytes(["."]).skip_debug(SECRETS).enable_type_names().include_file("packages.rs").compile_fds(files)?;
     Ok(())
 }

@@ -38,13 +38,12 @@ use crate::{
     metrics::{Metrics, Time},
     mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement, Stamp},
     proto::{
-        command::{Command, Extension, NewLease},
         etcdserverpb::{
             AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest,
             DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
             PutRequest, TxnRequest, alarm_request::AlarmAction,
         },
-        revgatepb::{FollowRequest, InternalRaftRequest, follow_request::Step, internal_raft_request::Request},
+        revgatepb::{Command, Extension, FollowRequest, NewLease, command::Request, follow_request::Step},
     },
 };
 
@@ -140,7 +139,7 @@ impl Applier {
     /// Returns an estimate of the number of keys that the commands read or write.
     pub(crate) fn keys_of(&self, commands: &[Command]) -> u64 {
         let ReplicatedState { store, lessor, .. } = &self.state;
-        let keys = commands.iter().flat_map(|command| &command.base.request).map(|request| match request {
+        let keys = commands.iter().flat_map(|command| &command.request).map(|request| match request {
             Request::LeaseRevoke(revoke) => lessor.key_count(revoke.id),
             Request::Follow(request) => follow::keys_of(request),
             // For earlier revisions, the estimate can exceed a limit although apply executes the command.
@@ -151,7 +150,7 @@ impl Applier {
 
     /// Returns what the commands delete.
     pub(crate) fn deletion_of(&self, commands: &[Command]) -> Deletion {
-        let requests = commands.iter().flat_map(|command| &command.base.request);
+        let requests = commands.iter().flat_map(|command| &command.request);
         requests.fold(Deletion::default(), |sum, request| sum + self.state.deletion(request))
     }
 
@@ -193,17 +192,7 @@ impl Applier {
     pub(crate) fn apply(
         &mut self,
         position: LogPosition,
-        commands: &[InternalRaftRequest],
-        is_awaited: bool,
-    ) -> Result<Vec<Result<Applied, ApiError>>, ApplyFatal> {
-        self.apply_extended(position, &mut commands.iter().map(|command| (command, None)), is_awaited)
-    }
-
-    /// Like [`Applier::apply`], for commands with their extensions.
-    pub(crate) fn apply_extended(
-        &mut self,
-        position: LogPosition,
-        commands: &mut dyn ExactSizeIterator<Item = (&InternalRaftRequest, Option<&Extension>)>,
+        commands: &[Command],
         is_awaited: bool,
     ) -> Result<Vec<Result<Applied, ApiError>>, ApplyFatal> {
         let time = self.entry_time.take();
@@ -219,13 +208,13 @@ impl Applier {
             self.state.store.record_time_source(time);
         }
         let (mut author, origins) = (None, self.origins());
-        for (command, extension) in commands {
+        for command in commands {
             let user = command.header.as_ref().map_or("", |header| &header.username);
             if author.replace(user) != Some(user) {
                 self.state.store.set_stamp(millis.map(|millis| Stamp { millis, user: user.into() }));
             }
             let before = cfg!(debug_assertions).then(|| Observed::of(&self.state));
-            let outcome = match self.apply_command(position, command, extension) {
+            let outcome = match self.apply_command(position, command) {
                 Ok(applied) => Ok(applied),
                 Err(Failure::Refused(error)) => Err(error),
                 // Only a single member may refuse this, and only if no client was told that the command has succeeded.
@@ -257,12 +246,8 @@ impl Applier {
         [self.state.members.allows(Feature::Lineage), self.state.store.revision() > 1]
     }
 
-    fn apply_command(
-        &mut self,
-        position: LogPosition,
-        command: &InternalRaftRequest,
-        extension: Option<&Extension>,
-    ) -> Result<Applied, Failure> {
+    fn apply_command(&mut self, position: LogPosition, command: &Command) -> Result<Applied, Failure> {
+        let extension = command.extension.as_deref();
         let request = command.request.as_ref().ok_or(Failure::Fatal(FatalCause::UnknownCommand))?;
         // A former leader has proposed the command.
         if ![0, position.term].contains(&command.required_term) {

@@ -5,7 +5,7 @@ use crate::{
     error::ApiError,
     proto::{
         etcdserverpb::AuthenticateResponse,
-        revgatepb::{InternalAuthenticateRequest, RequestHeader, internal_raft_request::Request},
+        revgatepb::{InternalAuthenticateRequest, RequestHeader, command::Request},
     },
 };
 

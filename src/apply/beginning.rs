@@ -4,10 +4,7 @@ use super::{Applier, ApplyFatal, ReplicatedState};
 use crate::{
     members::{Feature, Lineage},
     mvcc::MvccError,
-    proto::{
-        command::{Beginning, Command},
-        revgatepb::internal_raft_request::Request,
-    },
+    proto::revgatepb::{Beginning, Command, command::Request},
 };
 
 /// The values that all members take from a log entry.
@@ -35,7 +32,7 @@ impl Applier {
             jump(state, pending.above, entry).map_err(fatal)?;
         }
         for command in commands {
-            let Some(Request::FeatureLevelSet(level)) = command.base.request else { continue };
+            let Some(Request::FeatureLevelSet(level)) = command.request else { continue };
             if level >= Feature::Lineage.level() && !members.allows(Feature::Lineage) {
                 store.stage(vec![members.set_lineage(Lineage { id: entry.random.max(1), index: entry.index })]);
             }

@@ -7,7 +7,7 @@ use crate::{
     memory::{BATCH_BYTES_MAX, costs},
     proto::{
         etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op},
-        revgatepb::internal_raft_request::Request,
+        revgatepb::command::Request,
     },
     space::Effect,
 };

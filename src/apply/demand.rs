@@ -5,7 +5,7 @@ use crate::{
     mvcc::KeyRange,
     proto::{
         etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op},
-        revgatepb::{ImportedChange, follow_request::Step, internal_raft_request::Request},
+        revgatepb::{ImportedChange, command::Request, follow_request::Step},
     },
     space::{Demand, Effect},
 };

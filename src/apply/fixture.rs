@@ -16,15 +16,13 @@ use crate::{
     config::{AUTH_TOKEN_TTL_DEFAULT, Settings},
     disk::Disk,
     error::ApiError,
-    lease::Lessor,
-    lease::StoredLeases,
+    lease::{Lessor, StoredLeases},
     members::{Member, Members},
     metrics::Metrics,
     mvcc::{LogPosition, MvccError, Store, StoreOptions, buckets},
     proto::{
-        command::Extension,
         etcdserverpb as pb,
-        revgatepb::{InternalRaftRequest, RequestHeader, internal_raft_request::Request},
+        revgatepb::{Command, Extension, RequestHeader, command::Request},
     },
     watch::{Hub, HubOptions},
 };
@@ -111,8 +109,8 @@ pub(crate) fn config(quota_backend_bytes: i64) -> Settings {
 }
 
 /// Returns a log command without a header.
-pub(crate) fn command(request: Request) -> InternalRaftRequest {
-    InternalRaftRequest { request: Some(request), ..Default::default() }
+pub(crate) fn command(request: Request) -> Command {
+    Command { request: Some(request), ..Default::default() }
 }
 
 pub(crate) fn put(key: &str, value: &str) -> Request {
@@ -164,7 +162,7 @@ impl Fixture {
     /// Applies commands as the next log entry.
     pub(crate) fn apply_commands(
         &mut self,
-        commands: &[InternalRaftRequest],
+        commands: &[Command],
     ) -> Result<Vec<Result<Applied, ApiError>>, ApplyFatal> {
         let index = self.position().index + 1;
         self.applier.apply(LogPosition { term: 1, index }, commands, true)
@@ -172,8 +170,8 @@ impl Fixture {
 
     /// Applies a command with an extension as the next log entry.
     pub(crate) fn apply_extended(&mut self, request: Request, extension: &Extension) -> Result<Applied, ApiError> {
-        let (position, command) = (LogPosition { term: 1, index: self.position().index + 1 }, command(request));
-        self.applier.apply_extended(position, &mut [(&command, Some(extension))].into_iter(), true).unwrap().remove(0)
+        let extension = Some(Box::new(extension.clone()));
+        self.apply_commands(&[Command { extension, ..command(request) }]).unwrap().remove(0)
     }
 
     /// Applies a command of a user that was identified at the given auth revision.
@@ -184,7 +182,7 @@ impl Fixture {
         request: Request,
     ) -> Result<Applied, ApiError> {
         let header = RequestHeader { id: 0, username: username.into(), auth_revision };
-        let command = InternalRaftRequest { header: Some(header), ..command(request) };
+        let command = Command { header: Some(header), ..command(request) };
         self.apply_commands(&[command]).unwrap().remove(0)
     }
 

@@ -12,8 +12,8 @@ use crate::{
     members::{Feature, Following, VerifiedHash},
     mvcc::LogPosition,
     proto::revgatepb::{
-        CopyStart, FollowRequest, ImportedChanges, ImportedLeases, ImportedUsers, follow_request::Step,
-        internal_raft_request::Request,
+        CopyStart, FollowRequest, ImportedChanges, ImportedLeases, ImportedUsers, command::Request,
+        follow_request::Step,
     },
 };
 

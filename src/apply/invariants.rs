@@ -4,7 +4,7 @@
 //! every member and at every start.
 
 use super::{Applied, ReplicatedState};
-use crate::{error::ApiError, members::Following, proto::revgatepb::internal_raft_request::Request};
+use crate::{error::ApiError, members::Following, proto::revgatepb::command::Request};
 
 /// The part of the state that the invariants concern.
 #[derive(Debug, PartialEq)]

@@ -12,7 +12,7 @@ use crate::{
     mvcc::{KeyRange, KeyValueRef, Store, skipped_keys_max},
     proto::{
         etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op},
-        revgatepb::internal_raft_request::Request,
+        revgatepb::command::Request,
     },
 };
 

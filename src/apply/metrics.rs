@@ -10,7 +10,7 @@ use crate::{
     limits::LimitKind,
     memory::Use,
     metrics::Metrics,
-    proto::revgatepb::{InternalRaftRequest, internal_raft_request::Request},
+    proto::revgatepb::{Command, command::Request},
 };
 
 /// Names of the operations, as in etcd's metric.
@@ -76,7 +76,7 @@ impl ApplyMetrics {
     }
 
     /// Records a command that was applied or refused.
-    pub(super) fn observe(&self, command: &InternalRaftRequest, took: Duration, success: bool) {
+    pub(super) fn observe(&self, command: &Command, took: Duration, success: bool) {
         let operation = operation(command);
         self.durations[operation][usize::from(success)].observe(took.as_secs_f64());
         if took > self.slow_min {
@@ -133,7 +133,7 @@ impl ApplyMetrics {
 }
 
 /// Returns the index of a command in [`OPERATIONS`].
-fn operation(command: &InternalRaftRequest) -> usize {
+fn operation(command: &Command) -> usize {
     match command.request {
         Some(Request::Put(_)) => 0,
         Some(Request::DeleteRange(_)) => 1,

@@ -13,12 +13,11 @@ use crate::{
     lease::Lessor,
     mvcc::KeyRange,
     proto::{
-        command::Extension,
         etcdserverpb::{
             AlarmRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
             alarm_request::AlarmAction, request_op,
         },
-        revgatepb::internal_raft_request::Request,
+        revgatepb::{Extension, command::Request},
     },
 };
 

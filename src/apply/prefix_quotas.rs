@@ -13,7 +13,7 @@ use crate::{
     mvcc::{BucketWrite, UsageView, WriteTxn, buckets},
     proto::{
         etcdserverpb::{PutRequest, TxnRequest, request_op},
-        revgatepb::{QuotaSetRequest, internal_raft_request::Request},
+        revgatepb::{QuotaSetRequest, command::Request},
     },
     usage::{Baseline, Effect, Quota, Quotas, Scope, Violation},
 };

@@ -6,7 +6,7 @@
 
 use crate::proto::{
     etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op},
-    revgatepb::internal_raft_request::Request,
+    revgatepb::command::Request,
 };
 
 /// Space that a put takes besides its key and value, in bytes.

@@ -21,12 +21,12 @@ use crate::{
     lease::Lessor,
     mvcc::{ChangeSet, KeyRange, MvccError, RangeQuery, Store, WriteTxn},
     proto::{
-        command::{Extension, NewLease},
         etcdserverpb::{
             self as pb, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseOp,
             TxnRequest, TxnResponse, request_op::Request, response_op::Response,
         },
         mvccpb,
+        revgatepb::{Extension, NewLease},
     },
 };
 

@@ -14,7 +14,7 @@ use crate::{
         etcdserverpb::{
             DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, range_request, request_op::Request,
         },
-        revgatepb::internal_raft_request::Request as Command,
+        revgatepb::command::Request as Command,
     },
 };
 

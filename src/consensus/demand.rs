@@ -8,12 +8,12 @@ use super::{
 };
 use crate::{
     apply::ReplicatedState,
-    proto::revgatepb::{InternalRaftRequest, internal_raft_request::Request},
+    proto::revgatepb::{Command, command::Request},
     space::{Claim, Demand, Role, Work},
 };
 
 /// Returns the demand of a command, and the role in which a leader takes it. etcd has already committed an import.
-pub(super) fn demand_of(state: &ReplicatedState, command: &InternalRaftRequest) -> (Demand, Role) {
+pub(super) fn demand_of(state: &ReplicatedState, command: &Command) -> (Demand, Role) {
     let demand = command.request.as_ref().map(|request| state.demand(request)).unwrap_or_default();
     let is_import = matches!(command.request, Some(Request::Follow(_))) && demand.work != Work::Control;
     (demand, if is_import { Role::Follower } else { Role::Proposer })

@@ -27,10 +27,9 @@ use crate::{
     metrics::{Metrics, StageTimes},
     mvcc::Store,
     proto::{
-        command::Command,
         peerpb::{control_request, control_response},
         profile::Profile,
-        revgatepb::{InternalRaftRequest, internal_raft_request},
+        revgatepb::{Command, command},
     },
     space::{Demand, Role, Work},
 };
@@ -114,7 +113,7 @@ impl Consensus {
     ///
     /// An error does not always mean that the command was refused. After a timeout, a change of the leader, a shutdown
     /// or an internal failure, it may still be applied. After [`ApiError::AnswerDropped`], it was applied.
-    pub(crate) async fn propose(&self, command: InternalRaftRequest) -> Result<Applied, ApiError> {
+    pub(crate) async fn propose(&self, command: Command) -> Result<Applied, ApiError> {
         self.propose_timed(command, ProposalCost::default()).await.0
     }
 
@@ -122,20 +121,15 @@ impl Consensus {
     /// if the command never reached the applier.
     pub(crate) fn propose_timed(
         &self,
-        command: InternalRaftRequest,
+        mut command: Command,
         cost: ProposalCost,
     ) -> impl Future<Output = (Result<Applied, ApiError>, Option<Box<StageTimes>>)> {
-        self.propose_extended(command.into(), cost)
-    }
-
-    /// Like [`propose_timed`](Self::propose_timed), for a command that may have an extension.
-    pub(crate) fn propose_extended(
-        &self,
-        command: Command,
-        cost: ProposalCost,
-    ) -> impl Future<Output = (Result<Applied, ApiError>, Option<Box<StageTimes>>)> {
+        // The limit on the size is for what the client has sent, without the extension.
+        let extension = command.extension.take();
+        let checked = self.check(&command);
+        command.extension = extension;
         // Submit the command before creating the future, so that the future does not contain the command.
-        let submitted = self.check(&command.base).and_then(|(bytes, demand)| {
+        let submitted = checked.and_then(|(bytes, demand)| {
             let mut encoded =
                 Vec::with_capacity(if command.extension.is_some() { command.encoded_len() } else { bytes });
             command.encode_raw(&mut encoded);
@@ -149,10 +143,10 @@ impl Consensus {
     }
 
     /// Checks that a command may be proposed, and returns its encoded size in bytes and its demand.
-    pub(super) fn check(&self, command: &InternalRaftRequest) -> Result<(usize, (Demand, Role)), ApiError> {
+    pub(super) fn check(&self, command: &Command) -> Result<(usize, (Demand, Role)), ApiError> {
         let bytes = command.encoded_len();
         let bytes_max = match command.request {
-            Some(internal_raft_request::Request::Follow(_)) => IMPORT_BYTES_MAX,
+            Some(command::Request::Follow(_)) => IMPORT_BYTES_MAX,
             _ => self.inner.request_bytes_max,
         };
         if bytes > bytes_max {
@@ -178,10 +172,10 @@ impl Consensus {
         self.space().full_reason()
     }
 
-    fn check_pressure(&self, command: &InternalRaftRequest, work: Work) -> Result<(), ApiError> {
+    fn check_pressure(&self, command: &Command, work: Work) -> Result<(), ApiError> {
         let status = &self.inner.member.status;
         let lag_max = match command.request {
-            Some(internal_raft_request::Request::LeaseRevoke(_)) => APPLY_LAG_PRIORITY_ENTRIES_MAX,
+            Some(command::Request::LeaseRevoke(_)) => APPLY_LAG_PRIORITY_ENTRIES_MAX,
             _ => APPLY_LAG_ENTRIES_MAX,
         };
         let lag = status.committed().saturating_sub(status.applied());

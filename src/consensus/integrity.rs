@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     mvcc::LogPosition,
-    proto::{peerpb as pb, revgatepb::internal_raft_request::Request},
+    proto::{peerpb as pb, revgatepb::command::Request},
     wal::EntryReader,
 };
 

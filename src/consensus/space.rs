@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     error::ApiError,
-    proto::revgatepb::internal_raft_request::Request,
+    proto::revgatepb::command::Request,
     space::{Claim, Role, SpaceAccount, Work},
 };
 

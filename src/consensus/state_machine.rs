@@ -37,7 +37,7 @@ use crate::{
     error::ApiError,
     metrics::{Metrics, Stage, StageTimes},
     mvcc::{Callback, LogPosition, Store},
-    proto::command::Command,
+    proto::revgatepb::Command,
     sync::Mutex,
 };
 
@@ -96,7 +96,7 @@ impl StateMachine {
         let has_waiters = waiting.is_some_and(ProposalBatch::has_waiters);
         let commands = match &entry.payload {
             Payload::Normal(batch) => batch
-                .extended_commands()
+                .commands()
                 .map_err(|error| io::Error::other(format!("failed to decode log entry {}: {error}", position.index)))?,
             Payload::Blank => Vec::new(),
             Payload::Membership(membership) => {
@@ -171,10 +171,7 @@ impl StateMachine {
             Some(deletion) => Some(Box::pin(reserve_for_apply(self.store.memory(), deletion.memory_bytes())).await),
         };
         let applier = Arc::clone(&self.applier);
-        let apply = move || {
-            let mut commands = commands.iter().map(|command| (&command.base, command.extension.as_deref()));
-            applier.lock().apply_extended(position, &mut commands, is_awaited).map_err(io::Error::other)
-        };
+        let apply = move || applier.lock().apply(position, &commands, is_awaited).map_err(io::Error::other);
         if is_inline { apply() } else { self.log.disk_thread().run(apply).await }
     }
 

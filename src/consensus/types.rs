@@ -26,9 +26,8 @@ use crate::{
     metrics::StageTimes,
     mvcc::{BucketWrite, LogPosition, buckets},
     proto::{
-        command::Command,
         privatepb::EntryTime,
-        revgatepb::{CommandBatch, InternalRaftRequest, internal_raft_request},
+        revgatepb::{Command, CommandBatch, command},
     },
     space::{Claim, Demand, Role},
     sync::Mutex,
@@ -195,13 +194,8 @@ impl ProposalBatch {
         self.0.encoded.len() + self.0.saved_bytes
     }
 
-    /// Decodes the commands without their extensions.
-    pub(super) fn commands(&self) -> io::Result<Vec<InternalRaftRequest>> {
-        Ok(self.extended_commands()?.into_iter().map(|command| command.base).collect())
-    }
-
     /// Decodes the commands. Each gets its own buffer, so that a small value cannot keep the whole entry in memory.
-    pub(super) fn extended_commands(&self) -> io::Result<Vec<Command>> {
+    pub(super) fn commands(&self) -> io::Result<Vec<Command>> {
         // Decoding from a slice copies the commands.
         let encoded = compressed_commands::decompress(CommandBatch::decode(&self.0.encoded[..])?.commands)?;
         let mut commands = Vec::with_capacity(encoded.len());
@@ -226,10 +220,10 @@ impl ProposalBatch {
     }
 
     /// Returns the requests for an estimate of their effect, without copies. Fails if a command is malformed.
-    pub(super) fn requests(&self) -> io::Result<Vec<internal_raft_request::Request>> {
+    pub(super) fn requests(&self) -> io::Result<Vec<command::Request>> {
         let mut requests = Vec::new();
         for command in compressed_commands::plain_commands(self.0.encoded.clone())? {
-            requests.extend(Command::decode(command)?.base.request);
+            requests.extend(Command::decode(command)?.request);
         }
         Ok(requests)
     }

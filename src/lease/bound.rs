@@ -9,7 +9,7 @@ use super::{Lessor, TTL_MAX_SECS, TTL_MIN_SECS, check_capacity, deletion, write_
 use crate::{
     error::ApiError,
     mvcc::BucketWrite,
-    proto::command::{LeaseRecord, NewLease, OwnedLease},
+    proto::revgatepb::{LeaseRecord, NewLease, OwnedLease},
 };
 
 impl Lessor {

@@ -27,8 +27,8 @@ use crate::{
     },
     mvcc::{BucketWrite, MvccError, buckets},
     proto::{
-        command::{LeaseRecord, OwnedLease},
         etcdserverpb::LeaseTimeToLiveResponse,
+        revgatepb::{LeaseRecord, OwnedLease},
     },
     sync::Mutex,
 };

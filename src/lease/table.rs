@@ -15,7 +15,7 @@ use super::keys::Keys;
 use crate::{
     error::ApiError,
     memory::costs::{LEASE_BYTES, OWNER_BYTES, attachment_bytes},
-    proto::command::{LeaseRecord, OwnedLease},
+    proto::revgatepb::{LeaseRecord, OwnedLease},
 };
 
 /// A time of the monotonic clock, in nanoseconds. The longest TTL takes half of the range.

@@ -3,7 +3,7 @@
 //! The member that received the request writes the line. The author is missing while authentication is disabled.
 
 use super::{Caller, Core};
-use crate::{error::ApiError, proto::revgatepb::internal_raft_request::Request};
+use crate::{error::ApiError, proto::revgatepb::command::Request};
 
 /// Maximum length of an unverified name in the log, in characters.
 const LOGGED_NAME_CHARS_MAX: usize = 100;

@@ -15,7 +15,7 @@ use crate::{
     error::ApiError,
     proto::{
         peerpb::{LeaseRequest, LeaseResponse},
-        revgatepb::internal_raft_request::Request,
+        revgatepb::command::Request,
     },
 };
 

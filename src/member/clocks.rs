@@ -10,7 +10,7 @@ use crate::{
     client::Backoff,
     clock::{Reading, Witness},
     members::Feature,
-    proto::revgatepb::internal_raft_request::Request,
+    proto::revgatepb::command::Request,
 };
 
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(30);

@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, future, stream::FuturesUnordered};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{Core, WorkKind};
-use crate::{apply::Applied, error::ApiError, proto::command::OwnedLease};
+use crate::{apply::Applied, error::ApiError, proto::revgatepb::OwnedLease};
 
 /// Interval at which the leader checks for expired leases, in milliseconds.
 const EXPIRY_INTERVAL_MILLIS: u64 = 500;

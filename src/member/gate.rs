@@ -9,7 +9,7 @@ use super::{Core, Mode};
 use crate::{
     apply::{ReplicatedState, refused_while_following},
     error::ApiError,
-    proto::revgatepb::{follow_request::Step, internal_raft_request::Request},
+    proto::revgatepb::{command::Request, follow_request::Step},
 };
 
 /// Longest time that a request waits for the comparison after a start, in election timeouts.

@@ -21,7 +21,7 @@ use crate::{
     auth::Identity,
     consensus::compressed_commands::{plain_batch_bytes, plain_commands},
     error::ApiError,
-    proto::{etcdserverpb::AlarmType, revgatepb::InternalRaftRequest},
+    proto::{etcdserverpb::AlarmType, revgatepb::Command},
     space::SpaceAccount,
 };
 
@@ -166,7 +166,7 @@ impl Core {
             return Ok(());
         }
         let commands = plain_commands(batch.clone()).unwrap_or_default();
-        let commands = commands.into_iter().filter_map(|command| InternalRaftRequest::decode(command).ok());
+        let commands = commands.into_iter().filter_map(|command| Command::decode(command).ok());
         let largest = commands.map(|command| self.permitted_growth_bytes(command)).max().unwrap_or(0);
         if largest == 0 {
             return Ok(());
@@ -179,7 +179,7 @@ impl Core {
     }
 
     /// Returns how much the command of a client may grow the store. Without permission, it must not cause a compaction.
-    fn permitted_growth_bytes(&self, command: InternalRaftRequest) -> u64 {
+    fn permitted_growth_bytes(&self, command: Command) -> u64 {
         let (Some(header), Some(request)) = (command.header, command.request) else { return 0 };
         let identity = Identity { user: header.username, revision: header.auth_revision };
         apply::authorize_command(&self.state, &identity, &request).map_or(0, |()| apply::growth_bytes(&request))

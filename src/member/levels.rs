@@ -5,13 +5,11 @@ use futures_util::future::join_all;
 use super::{Caller, Core, WorkKind, command};
 use crate::{
     apply::refused_while_following,
-    consensus::ProposalCost,
     error::ApiError,
     members::{FEATURE_LEVEL, Feature},
     proto::{
-        command::{Beginning, Command as ExtendedCommand, Extension},
         peerpb::{self as pb, control_request::Request, control_response::Response},
-        revgatepb::internal_raft_request::Request as Command,
+        revgatepb::{Beginning, Command, Extension, command::Request as Change},
     },
 };
 
@@ -90,11 +88,10 @@ impl Core {
             }
         }
         if level > before {
-            let base = command(None, Command::FeatureLevelSet(level));
             let extension = (is_created && level >= Feature::Beginnings.level())
                 .then(|| Box::new(Extension::of_beginning(Beginning::Created)));
             self.enter(WorkKind::Control).await?;
-            self.consensus.propose_extended(ExtendedCommand { base, extension }, ProposalCost::default()).await.0?;
+            self.consensus.propose(Command { extension, ..command(None, Change::FeatureLevelSet(level)) }).await?;
             // An older release then names the level, before it fails on an entry that it cannot decode.
             self.flush().await?;
             if is_new {

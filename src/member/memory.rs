@@ -11,7 +11,7 @@ use crate::{
     mvcc::KeyRange,
     proto::{
         etcdserverpb::{RangeRequest, RequestOp, TxnRequest, range_request::SortTarget, request_op::Request as Op},
-        revgatepb::internal_raft_request::Request,
+        revgatepb::command::Request,
     },
 };
 

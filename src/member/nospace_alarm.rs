@@ -9,13 +9,12 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::{Core, headroom::RETRY_INTERVAL, quota::AlarmChange};
 use crate::{
-    apply,
-    apply::Reservation,
+    apply::{self, Reservation},
     auth::Identity,
     error::ApiError,
     proto::{
         etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
-        revgatepb::internal_raft_request::Request,
+        revgatepb::command::Request,
     },
 };
 

@@ -17,9 +17,8 @@ use crate::{
     members::Feature,
     mvcc::KeyRange,
     proto::{
-        command::{Command, Extension, OwnedLease},
         etcdserverpb::LeaseRevokeRequest,
-        revgatepb::{InternalRaftRequest, RequestHeader, internal_raft_request::Request},
+        revgatepb::{Command, Extension, OwnedLease, RequestHeader, command::Request},
     },
     space::Work,
     usage::RateReservation,
@@ -142,8 +141,9 @@ impl Core {
         };
         let must_flush = is_atomic && self.may_replay_in_part(&request);
         let proposal = {
-            let base = InternalRaftRequest { required_auth_revision, is_atomic, ..command(Some(identity), request) };
-            self.consensus.propose_extended(Command { base, extension: extension.cloned().map(Box::new) }, cost)
+            let extension = extension.cloned().map(Box::new);
+            let command = Command { required_auth_revision, is_atomic, extension, ..command(Some(identity), request) };
+            self.consensus.propose_timed(command, cost)
         };
         let (outcome, stages) = proposal.await;
         if must_flush && outcome.is_ok() {
@@ -211,7 +211,7 @@ impl Core {
     }
 
     /// Commits a complete command in the log of this cluster, even if a followed etcd is the authority.
-    pub(crate) async fn commit(&self, work: WorkKind, command: InternalRaftRequest) -> Result<Applied, ApiError> {
+    pub(crate) async fn commit(&self, work: WorkKind, command: Command) -> Result<Applied, ApiError> {
         self.enter(work).await?;
         self.consensus.propose(command).await
     }
@@ -226,9 +226,8 @@ impl Core {
     ) -> Result<Applied, ApiError> {
         self.enter(work).await?;
         let (command, cost) = self.own_command(Request::LeaseRevoke(LeaseRevokeRequest { id: lease.id }));
-        let base = InternalRaftRequest { required_term, ..command };
         let extension = (lease.owner != 0 && self.has_extensions()).then(|| Box::new(Extension::requiring(lease)));
-        self.consensus.propose_extended(Command { base, extension }, cost).await.0
+        self.consensus.propose_timed(Command { required_term, extension, ..command }, cost).await.0
     }
 
     pub(crate) async fn commit_membership(&self, draft: MembershipDraft) -> Result<(), ApiError> {
@@ -238,14 +237,14 @@ impl Core {
 
     /// Returns a command of the member itself, and its cost. An expired lease must end, so one that is too large ends in
     /// steps.
-    pub(super) fn own_command(&self, request: Request) -> (InternalRaftRequest, ProposalCost) {
+    pub(super) fn own_command(&self, request: Request) -> (Command, ProposalCost) {
         let (mut is_atomic, deletion) = (self.may_be_atomic(&request), self.state.deletion(&request));
         if is_atomic && self.check_deletion(deletion).is_err() {
             tracing::warn!("lease has too many keys for the memory, revoking it in several revisions");
             is_atomic = false;
         }
         let cost = ProposalCost { rewritten_bytes: deletion.entry_bytes(), permit: None };
-        (InternalRaftRequest { is_atomic, ..command(None, request) }, cost)
+        (Command { is_atomic, ..command(None, request) }, cost)
     }
 
     /// Returns the number of keys in a delete or a revocation that can take several steps.
@@ -290,9 +289,9 @@ impl Core {
 }
 
 /// Returns a command for the log. `user` is the user that sent it, or `None` for a command of the member itself.
-pub(crate) fn command(user: Option<Identity>, request: Request) -> InternalRaftRequest {
+pub(crate) fn command(user: Option<Identity>, request: Request) -> Command {
     let header = user.map(|user| RequestHeader { id: 0, username: user.user, auth_revision: user.revision });
-    InternalRaftRequest { header, request: Some(request), ..InternalRaftRequest::default() }
+    Command { header, request: Some(request), ..Command::default() }
 }
 
 /// Returns the error for a command that got the outcome of another kind of command, which is a bug.

@@ -6,8 +6,8 @@
 #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
 
 pub(crate) mod backup;
-pub(crate) mod command;
 mod command_batch;
+mod extension;
 pub(crate) mod profile;
 mod secrets;
 pub(crate) mod wire;

@@ -49,8 +49,8 @@ mod tests {
         let proposed =
             revgatepb::InternalAuthenticateRequest { name: name(), password: secret(), simple_token: secret() };
         let stored = authpb::User { password: SECRET.into(), ..Default::default() };
-        let command = revgatepb::InternalRaftRequest {
-            request: Some(revgatepb::internal_raft_request::Request::AuthUserAdd(added.clone())),
+        let command = revgatepb::Command {
+            request: Some(revgatepb::command::Request::AuthUserAdd(added.clone())),
             ..Default::default()
         };
         let shown = format!("{asked:?} {given:?} {added:?} {changed:?} {proposed:?} {stored:?} {command:?}");

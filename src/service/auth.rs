@@ -23,11 +23,15 @@ use crate::{
     auth::{self, AuthStore, Identity, Tokens},
     error::ApiError,
     features::oidc::IssuerKeys,
-    member::{Caller, Core, WorkKind, audit, audit::AuditedChange, command, wrong_outcome},
+    member::{
+        Caller, Core, WorkKind,
+        audit::{self, AuditedChange},
+        command, wrong_outcome,
+    },
     proto::{
         etcdserverpb as pb,
         peerpb::{control_request, control_response},
-        revgatepb::{InternalAuthenticateRequest, internal_raft_request::Request},
+        revgatepb::{InternalAuthenticateRequest, command::Request},
     },
 };
 

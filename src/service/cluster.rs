@@ -14,7 +14,7 @@ use crate::{
     proto::{
         etcdserverpb as pb,
         peerpb::membership_request::{Add, Change},
-        revgatepb::{Attributes, ClusterMemberAttrSetRequest, internal_raft_request::Request},
+        revgatepb::{Attributes, ClusterMemberAttrSetRequest, command::Request},
     },
     sort,
 };

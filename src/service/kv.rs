@@ -36,7 +36,7 @@ use crate::{
     mvcc::{Jump, KeyHistory, KeyRange, MvccError, RangeCursor, RangeQuery, Selection, Store, selected_ranges},
     proto::{
         etcdserverpb::{self as pb, range_request::SortTarget, request_op},
-        revgatepb::{PageKeySetRequest, internal_raft_request::Request},
+        revgatepb::{PageKeySetRequest, command::Request},
     },
 };
 

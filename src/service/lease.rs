@@ -15,7 +15,7 @@ use crate::{
     member::{Caller, Core, WorkKind, wrong_outcome},
     memory::{Use, costs},
     mvcc::KeyRange,
-    proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
+    proto::{etcdserverpb as pb, revgatepb::command::Request},
 };
 
 /// Range of generated IDs. They are positive, so that clients can treat them as signed or unsigned numbers.

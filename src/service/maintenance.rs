@@ -17,7 +17,7 @@ use crate::{
     mvcc::{KeysHash, MvccError, STORAGE_VERSION, Store},
     proto::{
         etcdserverpb::{self as pb, downgrade_request::DowngradeAction},
-        revgatepb::{DowngradeInfoSetRequest, internal_raft_request::Request},
+        revgatepb::{DowngradeInfoSetRequest, command::Request},
     },
 };
 

@@ -17,7 +17,7 @@ use crate::{
     mvcc::{LogPosition, Store, StoreOptions},
     proto::{
         etcdserverpb as pb,
-        revgatepb::{InternalRaftRequest, internal_raft_request::Request},
+        revgatepb::{Command, command::Request},
     },
     wal,
     watch::{Hub, HubOptions},
@@ -84,7 +84,7 @@ pub(super) fn apply_put(dir: &Path) -> u64 {
     let mut applier = Applier::new(state, &Settings::from_flags([""; 0]).unwrap(), &metrics);
     for number in 0..TIMES as usize {
         let put = pb::PutRequest { key: key(number), value: Bytes::from_static(VALUE), ..Default::default() };
-        let command = [InternalRaftRequest { request: Some(Request::Put(put)), ..Default::default() }];
+        let command = [Command { request: Some(Request::Put(put)), ..Default::default() }];
         let position = LogPosition { term: 1, index: number as u64 + 1 };
         let outcomes = counted(|| applier.apply(position, &command, true)).unwrap();
         assert!(outcomes[0].is_ok());

@@ -24,9 +24,9 @@ use crate::{
     api::{connection::state::Api, pipeline::call::Call},
     error::ApiError,
     proto::{
-        command::Extension,
         etcdserverpb::{RangeRequest, TxnRequest, TxnResponse},
         mvccpb::KeyValue,
+        revgatepb::Extension,
     },
     service::{Caller, KeyRead},
 };

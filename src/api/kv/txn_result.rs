@@ -4,8 +4,8 @@ use super::entry::{write_entry, write_key};
 use crate::{
     api::codec::write::{self, Array, Object},
     proto::{
-        command::Extension,
         etcdserverpb::{Compare, ResponseOp, TxnResponse, response_op::Response as OpResponse},
+        revgatepb::Extension,
     },
     service::simple_txn::{self, ResultForm},
 };

@@ -19,9 +19,9 @@ use crate::{
     error::ApiError,
     member::wrong_outcome,
     proto::{
-        command::{Addition, Extension},
         etcdserverpb::{LeaseKeepAliveRequest, PutRequest, RangeRequest, TxnRequest, request_op::Request},
         mvccpb::KeyValue,
+        revgatepb::{Addition, Extension},
     },
     service::{
         new_lease,

@@ -34,10 +34,10 @@ use crate::{
     input::parse_duration,
     member::wrong_outcome,
     proto::{
-        command::Extension,
         etcdserverpb::{
             DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest, TxnResponse, request_op::Request,
         },
+        revgatepb::Extension,
     },
     service::{
         new_lease,

@@ -9,7 +9,7 @@ use crate::{
     proto::{
         authpb::{Permission, permission::Type},
         etcdserverpb::{self as pb, request_op},
-        revgatepb::{InternalAuthenticateRequest, internal_raft_request::Request},
+        revgatepb::{InternalAuthenticateRequest, command::Request},
     },
 };
 

@@ -9,7 +9,7 @@ use crate::{
     mvcc::LogPosition,
     proto::{
         etcdserverpb as pb,
-        revgatepb::{InternalRaftRequest, internal_raft_request::Request},
+        revgatepb::{Command, command::Request},
     },
 };
 
@@ -187,7 +187,7 @@ fn an_unknown_command_is_fatal_and_changes_nothing() {
     let mut fixture = Fixture::new();
     let unknown = [None, Some(Request::Range(Default::default())), Some(Request::LeaseCheckpoint(Default::default()))];
     for request in unknown {
-        let commands = [command(put("a", "")), InternalRaftRequest { request, ..Default::default() }];
+        let commands = [command(put("a", "")), Command { request, ..Default::default() }];
         let fatal = fixture.apply_commands(&commands).unwrap_err();
         assert!(matches!(fatal.source, FatalCause::UnknownCommand), "{fatal}");
     }
@@ -201,7 +201,7 @@ fn a_command_of_a_former_leader_has_no_effect() {
     fixture.apply(grant(7)).unwrap();
     let revoke = |required_term| {
         let request = Request::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 });
-        InternalRaftRequest { required_term, ..command(request) }
+        Command { required_term, ..command(request) }
     };
     // The entry has term 1.
     assert_eq!(fixture.apply_commands(&[revoke(2)]).unwrap()[0].as_ref().unwrap_err(), &ApiError::LeaderChanged);

@@ -8,10 +8,9 @@ use crate::{
     members::{FEATURE_LEVEL, Feature},
     mvcc::buckets,
     proto::{
-        command::{Extension, NewLease, OwnedLease},
         etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest, request_op},
         leasepb,
-        revgatepb::internal_raft_request::Request,
+        revgatepb::{Extension, NewLease, OwnedLease, command::Request},
     },
 };
 

@@ -17,7 +17,7 @@ use crate::{
         etcdserverpb as pb,
         leasepb::Lease,
         mvccpb::KeyValue,
-        revgatepb::{follow_request::Step, internal_raft_request::Request, *},
+        revgatepb::{command::Request, follow_request::Step, *},
     },
 };
 

@@ -15,7 +15,7 @@ use crate::{
     memory::RESPONSE_BYTES_MAX,
     proto::{
         etcdserverpb as pb,
-        revgatepb::{InternalRaftRequest, internal_raft_request::Request},
+        revgatepb::{Command, command::Request},
     },
 };
 
@@ -181,9 +181,7 @@ fn deletes_any_number_of_keys_at_one_revision_if_the_command_is_atomic() {
                 fixture.apply(put_leased(&format!("a{number:0200}"), 7)).unwrap();
             }
             let revision = fixture.state.store.revision();
-            fixture.apply_commands(&[InternalRaftRequest { is_atomic, ..command(request) }]).unwrap()[0]
-                .as_ref()
-                .unwrap();
+            fixture.apply_commands(&[Command { is_atomic, ..command(request) }]).unwrap()[0].as_ref().unwrap();
             assert_eq!((fixture.contents().is_empty(), fixture.state.store.revision()), (is_atomic, revision + 1));
             assert_eq!(fixture.state.lessor.key_count(7) == 0, is_atomic);
         }

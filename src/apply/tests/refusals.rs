@@ -11,7 +11,7 @@ use crate::{
     proto::{
         authpb::{Permission, UserAddOptions},
         etcdserverpb as pb,
-        revgatepb::{DowngradeInfoSetRequest, InternalAuthenticateRequest, internal_raft_request::Request},
+        revgatepb::{DowngradeInfoSetRequest, InternalAuthenticateRequest, command::Request},
     },
 };
 

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     error::ApiError,
-    proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
+    proto::{etcdserverpb as pb, revgatepb::command::Request},
 };
 
 /// Returns a fixture with these puts: `a=1` at revision 2, `b=2` at 3, `b=3` at 4 (version 2), and `c` with lease 7

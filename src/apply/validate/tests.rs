@@ -114,11 +114,8 @@ fn the_deepest_txn_can_be_read_back_from_the_log() {
     assert_eq!(check_txn(&deepest, usize::MAX), Ok(()));
     assert_eq!(check_txn(&deep(TXN_DEPTH_MAX + 1), usize::MAX), Err(ApiError::TooManyOps));
 
-    let command = revgatepb::InternalRaftRequest {
-        request: Some(revgatepb::internal_raft_request::Request::Txn(deepest)),
-        ..Default::default()
-    };
-    assert_eq!(revgatepb::InternalRaftRequest::decode(&command.encode_to_vec()[..]), Ok(command));
+    let command = revgatepb::Command { request: Some(revgatepb::command::Request::Txn(deepest)), ..Default::default() };
+    assert_eq!(revgatepb::Command::decode(&command.encode_to_vec()[..]), Ok(command));
 }
 
 /// All cases were verified with etcd 3.5.1.

@@ -8,7 +8,7 @@ use std::{
 use crate::{
     consensus::types::{Entry, LogId, Payload, Vote, log_id_of, memory_bytes, plain_bytes, position_of},
     mvcc::LogPosition,
-    proto::revgatepb::internal_raft_request::Request,
+    proto::revgatepb::command::Request,
 };
 
 /// The newest entries, and the vote.

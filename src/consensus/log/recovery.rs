@@ -14,10 +14,7 @@ use crate::{
     consensus::types::{Entry, Membership, Payload, ProposalBatch, Vote, log_id_of},
     members::Feature,
     mvcc::LogPosition,
-    proto::{
-        command::{Beginning, Command, Extension},
-        revgatepb::{InternalRaftRequest, internal_raft_request::Request},
-    },
+    proto::revgatepb::{Beginning, Command, Extension, command::Request},
 };
 
 /// Number of terms that a recovery skips. The lost members may have used terms that this member has never seen.
@@ -57,5 +54,5 @@ pub(in crate::consensus) async fn force_single_voter(
 fn jump_command() -> Command {
     let request = Some(Request::FeatureLevelSet(Feature::Beginnings.level()));
     let extension = Some(Box::new(Extension::of_beginning(Beginning::Forced)));
-    Command { base: InternalRaftRequest { request, ..InternalRaftRequest::default() }, extension }
+    Command { request, extension, ..Command::default() }
 }

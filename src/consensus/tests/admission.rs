@@ -9,7 +9,7 @@ use crate::{
     apply::fixture::put,
     disk::sim::{Call, scratch},
     error::ApiError,
-    proto::{etcdserverpb::DeleteRangeRequest, revgatepb::internal_raft_request::Request},
+    proto::{etcdserverpb::DeleteRangeRequest, revgatepb::command::Request},
 };
 
 fn delete(key: String) -> Request {

@@ -8,7 +8,7 @@ use crate::{
     apply::fixture::{command, put},
     compression::Compressor,
     consensus::{compressed_commands::CompressorPool, types::ProposalBatch},
-    proto::{command::Command, revgatepb::internal_raft_request::Request},
+    proto::revgatepb::{Command, command::Request},
 };
 
 fn stored(value: &str) -> Vec<u8> {

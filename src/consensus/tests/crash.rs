@@ -11,8 +11,7 @@ use crate::{
         Applier, ReplicatedState,
         fixture::{command, config, put, try_open_state},
     },
-    consensus::NoPeers,
-    consensus::{Consensus, ConsensusOptions},
+    consensus::{Consensus, ConsensusOptions, NoPeers},
     disk::{
         Disk, RealDisk,
         sim::{
@@ -23,7 +22,7 @@ use crate::{
     members::FEATURE_LEVEL,
     metrics::Metrics,
     mvcc::Store,
-    proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
+    proto::{etcdserverpb as pb, revgatepb::command::Request},
 };
 
 /// Number of groups of proposals in one run of the workload.

@@ -9,12 +9,11 @@ use crate::{
         Applied, Applier, ReplicatedState,
         fixture::{CLUSTER_ID, MEMBER_ID, command, config, open_state},
     },
-    consensus::NoPeers,
-    consensus::{Consensus, ConsensusError, ConsensusOptions},
+    consensus::{Consensus, ConsensusError, ConsensusOptions, NoPeers},
     disk::sim::SimDisk,
     error::ApiError,
     metrics::Metrics,
-    proto::revgatepb::internal_raft_request::Request,
+    proto::revgatepb::command::Request,
 };
 
 pub(super) fn options(dir: &Path) -> ConsensusOptions {

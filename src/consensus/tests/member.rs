@@ -15,7 +15,7 @@ use crate::{
     disk::sim::{Call, EIO, Failure, Fault},
     error::ApiError,
     mvcc::LogPosition,
-    proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
+    proto::{etcdserverpb as pb, revgatepb::command::Request},
     wal::WalError,
 };
 

@@ -22,7 +22,7 @@ use crate::{
     error::ApiError,
     metrics::Metrics,
     mvcc::LogPosition,
-    proto::revgatepb::{InternalRaftRequest, internal_raft_request::Request},
+    proto::revgatepb::{Command, command::Request},
 };
 
 const ME: u64 = 7;
@@ -101,7 +101,7 @@ fn log_positions_start_at_one() {
     assert_eq!(position_of(&first), LogPosition { term: 0, index: 1 });
 }
 
-fn batch_of(commands: &[InternalRaftRequest]) -> ProposalBatch {
+fn batch_of(commands: &[Command]) -> ProposalBatch {
     ProposalBatch::new(&commands.iter().map(Message::encode_to_vec).collect::<Vec<_>>(), Vec::new(), None)
 }
 
@@ -124,11 +124,11 @@ fn a_batch_encodes_its_commands_as_nested_messages() {
     #[derive(Message)]
     struct NestedBatch {
         #[prost(message, repeated, tag = "1")]
-        commands: Vec<InternalRaftRequest>,
+        commands: Vec<Command>,
         #[prost(fixed64, tag = "2")]
         id: u64,
     }
-    let commands = vec![command(put("a", "1")), InternalRaftRequest::default(), command(put("b", &"2".repeat(300)))];
+    let commands = vec![command(put("a", "1")), Command::default(), command(put("b", &"2".repeat(300)))];
     let batch = batch_of(&commands);
     assert_eq!(batch.commands().unwrap(), commands);
     assert_eq!(batch.encoded(), &NestedBatch { commands, id: batch.id() }.encode_to_vec());

@@ -12,16 +12,14 @@ use super::{
     source::{Session, SourceError},
 };
 use crate::{
-    apply,
-    apply::{Applied, ReplicatedState, refused_while_following},
+    apply::{self, Applied, ReplicatedState, refused_while_following},
     error::ApiError,
     member::{Authority, Caller, Core, LiveLease, Pending, Raft, Ttls, UnaryResponse, WorkKind},
     members::Following,
     proto::{
-        etcdserverpb as pb,
-        etcdserverpb::AlarmType,
+        etcdserverpb::{self as pb, AlarmType},
         peerpb::LeaseResponse,
-        revgatepb::{follow_request::Step, internal_raft_request::Request},
+        revgatepb::{command::Request, follow_request::Step},
     },
 };
 

@@ -13,7 +13,7 @@ use crate::{
     error::ApiError,
     member::{Caller, Core, Mode, WorkKind, audit::AuditedChange},
     members::Following,
-    proto::revgatepb::{InternalRaftRequest, RequestHeader, follow_request::Step},
+    proto::revgatepb::{Command, RequestHeader, follow_request::Step},
 };
 
 /// Time without an imported revision after which a copy that is behind reports a problem.
@@ -259,7 +259,7 @@ impl Follower<'_> {
         let attempt = self.record()?.attempt.checked_add(1).ok_or("too many attempts")?;
         tracing::info!(step = %"hold", attempt, "migration step");
         let header = Some(RequestHeader { id: began_index, ..Default::default() });
-        match self.propose_as(InternalRaftRequest { header, ..Default::default() }, Step::Hold(attempt)).await {
+        match self.propose_as(Command { header, ..Default::default() }, Step::Hold(attempt)).await {
             Ok(()) => Ok(()),
             // Another command has begun an attempt.
             Err(_) if self.record()?.held_in_term.is_some() => Ok(()),

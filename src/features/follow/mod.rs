@@ -37,7 +37,7 @@ use crate::{
     error::ApiError,
     member::{Core, WorkKind},
     members::Following,
-    proto::revgatepb::{FollowRequest, InternalRaftRequest, follow_request::Step, internal_raft_request::Request},
+    proto::revgatepb::{Command, FollowRequest, command::Request, follow_request::Step},
 };
 
 /// Pause before a failed step is tried again.
@@ -79,14 +79,14 @@ impl Follower<'_> {
 
     /// Commits a step that is valid only at an auth revision, or at any for 0.
     async fn propose_at(&self, required_auth_revision: u64, step: Step) -> Result<(), ApiError> {
-        self.propose_as(InternalRaftRequest { required_auth_revision, ..Default::default() }, step).await
+        self.propose_as(Command { required_auth_revision, ..Default::default() }, step).await
     }
 
     /// Commits a step with the other fields of `command`. Waits while the member is overloaded or its disk is full.
-    async fn propose_as(&self, command: InternalRaftRequest, step: Step) -> Result<(), ApiError> {
+    async fn propose_as(&self, command: Command, step: Step) -> Result<(), ApiError> {
         let request = Request::Follow(FollowRequest { step: Some(step) });
         let (work, request) = (WorkKind::of(&request), Some(request));
-        let command = InternalRaftRequest { request, required_term: self.term, ..command };
+        let command = Command { request, required_term: self.term, ..command };
         let deadline = Instant::now() + self.core.request_timeout;
         loop {
             match self.core.commit(work, command.clone()).await {

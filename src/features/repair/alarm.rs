@@ -4,7 +4,7 @@ use crate::{
     member::Core,
     proto::{
         etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
-        revgatepb::internal_raft_request::Request,
+        revgatepb::command::Request,
     },
 };
 

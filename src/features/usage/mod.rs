@@ -21,7 +21,7 @@ use crate::{
     member::{Caller, Core, UnaryResponse, WorkKind, audit::AuditedChange},
     members::Feature,
     mvcc::{KeyRange, prefix_end},
-    proto::revgatepb::{QuotaSetRequest, internal_raft_request::Request},
+    proto::revgatepb::{QuotaSetRequest, command::Request},
     sort,
     usage::{Quota, Scope, Usage},
 };

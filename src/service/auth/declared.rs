@@ -19,7 +19,7 @@ use crate::{
     proto::{
         authpb::{Permission, UserAddOptions, permission::Type},
         etcdserverpb as pb,
-        revgatepb::internal_raft_request::Request,
+        revgatepb::command::Request,
     },
     sort,
 };

@@ -16,9 +16,8 @@ use crate::{
     error::ApiError,
     member::{Caller, UnaryResponse, wrong_outcome},
     proto::{
-        command::{Extension, NewLease},
         etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, PutResponse, TxnRequest, TxnResponse},
-        revgatepb::internal_raft_request::Request,
+        revgatepb::{Extension, NewLease, command::Request},
     },
     service::lease::LeaseService,
 };

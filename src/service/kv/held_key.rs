@@ -12,8 +12,8 @@ use crate::{
     member::Caller,
     mvcc::KeyRange,
     proto::{
-        command::Extension,
         etcdserverpb::{PutRequest, RangeRequest, request_op::Request as Op},
+        revgatepb::Extension,
     },
     service::lease::{LeaseService, kept::KeptLease},
 };

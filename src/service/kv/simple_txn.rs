@@ -19,7 +19,6 @@ use crate::{
     input::{Id, parse_ttl, text},
     mvcc,
     proto::{
-        command::{Addition, Extension},
         etcdserverpb::{
             Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
             compare::{CompareResult, CompareTarget, TargetUnion},
@@ -27,6 +26,7 @@ use crate::{
             response_op::Response,
         },
         mvccpb::KeyValue,
+        revgatepb::{Addition, Extension},
     },
 };
 
@@ -219,7 +219,8 @@ pub(crate) fn result_form(step: &RequestOp) -> ResultForm {
 
 impl Condition {
     fn compare(self) -> Result<Compare, String> {
-        use {CompareResult::*, CompareTarget as Target};
+        use CompareResult::*;
+        use CompareTarget as Target;
         let (key, range_end) = range(self.key.unwrap_or_default(), self.key64)?;
         let (result, target, operand) = match (self.revision, self.exists, data(self.value, self.value64)?) {
             (Some(0), None, None) | (None, Some(false), None) => {

@@ -13,9 +13,8 @@ use crate::{
     error::{ApiError, Code},
     member::{Caller, WorkKind},
     proto::{
-        command::{NewLease, OwnedLease},
         etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest},
-        revgatepb::internal_raft_request::Request,
+        revgatepb::{NewLease, OwnedLease, command::Request},
     },
     sha256::Sha256,
 };

@@ -16,9 +16,9 @@ use crate::{
     lease::TTL_MAX_SECS,
     member::{Caller, UnaryResponse},
     proto::{
-        command::Extension,
         etcdserverpb::{PutRequest, RangeRequest, TxnRequest, TxnResponse, request_op::Request as Op},
         mvccpb::KeyValue,
+        revgatepb::Extension,
     },
     service::{
         kv::{

@@ -22,8 +22,8 @@ use crate::{
     member::{Caller, Core, UnaryResponse, read_error},
     memory::LOCK_WAITERS_MAX,
     proto::{
-        etcdserverpb as pb,
         etcdserverpb::{
+            self as pb,
             compare::{CompareResult, CompareTarget, TargetUnion},
             range_request::{SortOrder, SortTarget},
             request_op::Request as Op,
@@ -32,7 +32,7 @@ use crate::{
             watch_request::RequestUnion,
         },
         mvccpb::KeyValue,
-        revgatepb::internal_raft_request::Request,
+        revgatepb::command::Request,
     },
     service::{
         kv::{

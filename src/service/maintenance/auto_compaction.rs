@@ -12,7 +12,7 @@ use crate::{
     config::AutoCompaction,
     error::ApiError,
     member::{Core, WorkKind, command, spawn_blocking},
-    proto::{etcdserverpb::CompactionRequest, revgatepb::internal_raft_request::Request},
+    proto::{etcdserverpb::CompactionRequest, revgatepb::command::Request},
 };
 
 /// Longest time between two periodic compactions, in seconds.

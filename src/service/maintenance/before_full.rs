@@ -16,7 +16,7 @@ use crate::{
         spawn_blocking,
     },
     mvcc::Store,
-    proto::{etcdserverpb::CompactionRequest, profile::Profile, revgatepb::internal_raft_request::Request},
+    proto::{etcdserverpb::CompactionRequest, profile::Profile, revgatepb::command::Request},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

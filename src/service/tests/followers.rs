@@ -13,7 +13,7 @@ use crate::{
         authpb::{Permission, permission},
         etcdserverpb::{self as pb, LeaseGrantRequest, LeaseRevokeRequest, MoveLeaderRequest},
         peerpb::control_request::Request,
-        revgatepb::internal_raft_request::Request as Command,
+        revgatepb::command::Request as Command,
         v3electionpb::CampaignRequest,
         v3lockpb::LockRequest,
     },

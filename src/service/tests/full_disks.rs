@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     error::ApiError,
-    proto::{etcdserverpb::DeleteRangeRequest, revgatepb::internal_raft_request::Request},
+    proto::{etcdserverpb::DeleteRangeRequest, revgatepb::command::Request},
     service::Caller,
     space::Lack,
 };

@@ -19,7 +19,7 @@ use crate::{
     member::{Core, Mode, command},
     proto::{
         etcdserverpb::{self as pb, DeleteRangeRequest},
-        revgatepb::{CommandBatch, internal_raft_request::Request},
+        revgatepb::{CommandBatch, command::Request},
     },
     service::{Caller, before_full},
 };

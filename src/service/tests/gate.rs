@@ -15,7 +15,7 @@ use crate::{
     member::{Mode, WorkKind, command},
     proto::{
         etcdserverpb as pb,
-        revgatepb::{CopyStart, FollowRequest, follow_request::Step, internal_raft_request::Request},
+        revgatepb::{CopyStart, FollowRequest, command::Request, follow_request::Step},
     },
     service::{Caller, HoldRequest, Services, WatchOutput},
     usage::Quota,

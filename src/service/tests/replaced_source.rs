@@ -14,7 +14,7 @@ use crate::{
     consensus::sim::spawn,
     member::{Mode, command},
     mvcc::{KeyRange, RangeQuery},
-    proto::{authpb::UserAddOptions, etcdserverpb as pb, mvccpb::KeyValue, revgatepb::internal_raft_request::Request},
+    proto::{authpb::UserAddOptions, etcdserverpb as pb, mvccpb::KeyValue, revgatepb::command::Request},
     service::Caller,
 };
 

@@ -407,7 +407,7 @@ fn a_follower_refuses_a_damaged_snapshot() {
 
 #[test]
 fn a_member_that_is_behind_does_not_let_a_revoked_token_change_users() {
-    use crate::proto::revgatepb::internal_raft_request::Request as Command;
+    use crate::proto::revgatepb::command::Request as Command;
     scenario(3, async |cluster, leader, followers| {
         let (root, hashed_password) = (|| "root".to_owned(), || "aGFzaA==".to_owned());
         for command in [

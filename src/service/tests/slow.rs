@@ -17,7 +17,7 @@ use crate::{
     member::Core,
     proto::{
         etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest},
-        revgatepb::internal_raft_request::Request,
+        revgatepb::command::Request,
     },
     service::{Caller, Renewals},
 };

@@ -6,10 +6,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{faulty_store::FaultyStore, state};
 use crate::{
-    apply::{fixture, fixture::Fixture},
+    apply::fixture::{self, Fixture},
     features::backup::{Target, Timeline, names::Object},
     mvcc::{Batch, Position},
-    proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
+    proto::{etcdserverpb as pb, revgatepb::command::Request},
 };
 
 const TIMELINE: Timeline = Timeline { lineage: 1, branch: 1 };
