@@ -1,4 +1,4 @@
-//! Checks that the schema of the Helm chart accepts the released values. `tests/chart` renders the released files.
+//! Checks that the schema of the Helm chart accepts the released values. `tests/chart` renders the released file.
 
 use serde_json::Value;
 

@@ -1,8 +1,7 @@
-//! Reads the recorded lists of interfaces.
+//! Reads the recorded interfaces of the latest release.
 
 use std::{
     collections::BTreeSet,
-    fs,
     path::{Path, PathBuf},
 };
 
@@ -11,14 +10,12 @@ pub(crate) fn releases() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/releases")
 }
 
-/// Returns the entries of one kind from the lists of all releases, without the name of the kind.
+/// Returns the entries of one kind, without the name of the kind.
 pub(crate) fn entries(kind: &str) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    for release in fs::read_dir(releases()).unwrap() {
-        let list = fs::read_to_string(release.unwrap().path().join("interfaces.txt")).unwrap();
-        found.extend(list.lines().filter_map(|line| line.strip_prefix(kind)?.strip_prefix(' ')).map(str::to_owned));
-    }
-    assert!(!found.is_empty(), "no release lists a {kind}");
+    let lines = include_str!("latest/interfaces.txt").lines();
+    let found: BTreeSet<_> =
+        lines.filter_map(|line| line.strip_prefix(kind)?.strip_prefix(' ')).map(str::to_owned).collect();
+    assert!(!found.is_empty(), "the release lists no {kind}");
     found
 }
 

@@ -1,4 +1,4 @@
-"""Records the data and the interfaces of a release in tests/released/releases/COMMIT. See ../README.md."""
+"""Records the data of a release in ../releases/COMMIT, and its interfaces in ../latest. See ../README.md."""
 
 import argparse
 import os
@@ -13,6 +13,7 @@ import interfaces
 import stores
 
 RELEASED = pathlib.Path(__file__).resolve().parents[1]
+LATEST = RELEASED / "latest"
 ROOT = RELEASED.parents[1]
 
 
@@ -55,10 +56,10 @@ def main():
         program = (arguments.program or build(source)).resolve()
         if not arguments.lists_only:
             record_stores(program, work, release)
-        (release / "interfaces.txt").write_text(interfaces.record(program, source, work))
         version = subprocess.check_output([program, "--version"], text=True).split()[1]
         (release / "version.txt").write_text(f"{version}\n")
-        shutil.copyfile(source / "charts" / "revgate" / "values.yaml", release / "values.yaml")
+        (LATEST / "interfaces.txt").write_text(interfaces.record(program, source, work))
+        shutil.copyfile(source / "charts" / "revgate" / "values.yaml", LATEST / "values.yaml")
     print(f"recorded {release}; add it to tests/released/main.rs")
 
 

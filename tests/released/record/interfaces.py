@@ -4,9 +4,10 @@ import json
 import re
 import subprocess
 
+from content import set_quota
 from member import Member, b64, wait_until
 
-# Routes that the OpenAPI document does not list. Those that the release answers are recorded.
+# Routes that the OpenAPI document does not list.
 UNLISTED_ROUTES = [("GET", "/"), ("GET", "/console"), ("GET", "/console/"), ("POST", "/v3beta/kv/range")]
 PARAMETERS = {
     "{key}": "folder/key",
@@ -15,6 +16,8 @@ PARAMETERS = {
     "{check}": "serializable_read",
     "{prefix}": "limited/",
 }
+# Metrics that appear only after some writes beyond a quota.
+LATE_METRICS = ("_quota_violations_total{", "_quota_used_ratio{", "_store_full_seconds{")
 
 
 def command_line(program, words=()):
@@ -46,8 +49,7 @@ def settings(program, source):
     table = subprocess.check_output([program, "config", "print"], text=True, env={})
     names = [line.split()[0] for line in table.splitlines()[2:]]
     yield from (f"setting {name}" for name in names)
-    paths = (source / "src/cli/serve/flags.rs", source / "src/cli/flags.rs")
-    code = next(path for path in paths if path.exists()).read_text()
+    code = (source / "src/cli/serve/flags.rs").read_text()
     for alias, field in re.findall(r'\balias = "([\w-]+)"(?:(?!///).)*?pub(?:\(.*?\))? (\w+):', code, re.DOTALL):
         yield f"spelling {field.replace('_', '-')} --{alias}=1"
     for enum, body in re.findall(r"enum (\w+) \{(.*?)\n}", code, re.DOTALL):
@@ -71,16 +73,12 @@ def routes(member, source):
             example = "/lock/held"
         # The body is invalid, so that no call has an effect or waits.
         with member.open(method, example, "" if method in ("GET", "DELETE") else "{") as response:
-            if response.status not in (404, 405):
-                yield f"route {method} {example}"
-            else:
-                assert (method, path) in UNLISTED_ROUTES, (method, path, response.status)
+            assert response.status not in (404, 405), (method, path, response.status)
+        yield f"route {method} {example}"
 
 
 def rpcs(source):
-    """Yields the gRPC methods for clients and for peers, if the release serves gRPC."""
-    if "\ntonic " not in (source / "Cargo.toml").read_text():
-        return
+    """Yields the gRPC methods for clients and for peers."""
     for file in (source / "src/proto").rglob("*.proto"):
         kind = "peer-rpc" if file.name == "peer.proto" else "rpc"
         text = re.sub(r"//.*", "", file.read_text())
@@ -97,10 +95,14 @@ def scrape(member):
 def metrics(member, source):
     """Yields the exported metrics. Those with labels come from the source too, as they appear only after their use."""
     member.call("kv/range", key=b64("folder/key"))
-    if member.send("PUT", "/quota/", {"bytes": 1, "report_only": True})[0] < 300:
+    set_quota(member, "", bytes=1, report_only=True)
+
+    def has_late_metrics():
         member.put("beyond the quota", "value")
-        wait_until("the violation of the quota", lambda: "_quota_violations_total{" in scrape(member))
-        wait_until("the use of the quota", lambda: "_quota_used_ratio{" in scrape(member))
+        text = scrape(member)
+        return all(name in text for name in LATE_METRICS)
+
+    wait_until("the metrics of the quota and of growth", has_late_metrics)
     text = scrape(member)
     for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE):
         sample = re.search(rf"^{name}(?:_count)?(\{{.*}})? ", text, re.MULTILINE)[1] or ""
