@@ -1,7 +1,7 @@
 //! Text files as people save them: passwords, tokens, PEM, JSON and YAML.
 //!
 //! Editors on Windows add a byte order mark and end lines with CRLF, and PowerShell writes UTF-16. The result is UTF-8
-//! without the mark, and its lines end with LF. Values of keys are not text files: they never pass through here.
+//! without the mark. Values of keys are not text files: they never pass through here.
 
 use std::{
     borrow::Cow,
@@ -12,10 +12,6 @@ use std::{
 
 use thiserror::Error;
 
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
-/// End-of-file character, which `copy` on Windows appends when it joins files.
-const CONTROL_Z: u8 = 0x1a;
-
 /// Reason why a file is not readable text. The caller adds the name of the file.
 #[derive(Debug, Error)]
 pub(crate) enum TextError {
@@ -25,8 +21,10 @@ pub(crate) enum TextError {
     TooLarge(u64),
     #[error("line {0} is not valid UTF-8: save the text as UTF-8")]
     NotUtf8(usize),
-    #[error("the text seems to be {0}: save it as UTF-8")]
-    Encoding(&'static str),
+    #[error("the text begins with the byte order mark of UTF-16, but is not valid UTF-16: save it as UTF-8")]
+    NotUtf16,
+    #[error("line {0} contains NUL or Ctrl-Z: remove it, and save the text as UTF-8")]
+    Control(usize),
 }
 
 /// Reads a text file of at most `bytes_max` bytes.
@@ -34,9 +32,17 @@ pub(crate) fn read_file(path: &Path, bytes_max: u64) -> Result<String, TextError
     read(File::open(path)?, bytes_max)
 }
 
-/// Reads a text of at most `bytes_max` bytes to its end.
+/// Reads a text of at most `bytes_max` bytes to its end. Its lines then end with LF.
 pub(crate) fn read(source: impl Read, bytes_max: u64) -> Result<String, TextError> {
-    Ok(decode(&read_bytes(source, bytes_max)?)?.into_owned())
+    let mut text = decode(&read_bytes(source, bytes_max)?)?.into_owned();
+    if text.contains('\r') {
+        text = text.replace("\r\n", "\n").replace('\r', "\n");
+    }
+    // UTF-16 without a mark, or the Ctrl-Z that `copy` appends on Windows, would silently change a password or value.
+    match text.find(['\0', '\x1a']) {
+        Some(offset) => Err(TextError::Control(line_at(text.as_bytes(), offset))),
+        None => Ok(text),
+    }
 }
 
 /// Reads at most `bytes_max` bytes to their end, unchanged.
@@ -48,61 +54,35 @@ pub(crate) fn read_bytes(source: impl Read, bytes_max: u64) -> Result<Vec<u8>, T
 
 /// Returns the text in the bytes of a file.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
-    let not_utf8 = |valid: &[u8]| TextError::NotUtf8(memchr::memchr_iter(b'\n', valid).count() + 1);
-    match normalize(bytes)? {
-        Cow::Borrowed(bytes) => str::from_utf8(bytes).map(Cow::from).map_err(|e| not_utf8(&bytes[..e.valid_up_to()])),
-        Cow::Owned(bytes) => String::from_utf8(bytes)
-            .map(Cow::from)
-            .map_err(|error| not_utf8(&error.as_bytes()[..error.utf8_error().valid_up_to()])),
+    if let Some(text) = from_utf16(bytes)? {
+        return Ok(text.into());
     }
+    let bytes = without_utf8_mark(bytes);
+    str::from_utf8(bytes).map(Cow::from).map_err(|error| TextError::NotUtf8(line_at(bytes, error.valid_up_to())))
 }
 
-/// Converts the bytes of a file as [`decode`] does, but keeps bytes that are not valid UTF-8. Comments in PEM files may
-/// have any encoding.
+/// Converts bytes as [`decode`] does, but keeps those that are not valid UTF-8. The comments in a PEM file may have any
+/// encoding, and a piece of a request may end inside a character.
 pub(crate) fn normalize(bytes: &[u8]) -> Result<Cow<'_, [u8]>, TextError> {
-    let utf8 = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(TextError::Encoding("UTF-32")),
-        [0xff, 0xfe, rest @ ..] => Cow::Owned(from_utf16(rest, u16::from_le_bytes)?),
-        [0xfe, 0xff, rest @ ..] => Cow::Owned(from_utf16(rest, u16::from_be_bytes)?),
-        [1..=127, 0, 1..=127, 0, ..] | [0, 1..=127, 0, 1..=127, ..] => {
-            return Err(TextError::Encoding("UTF-16 without a byte order mark"));
-        }
-        _ => Cow::Borrowed(bytes),
+    Ok(from_utf16(bytes)?.map_or(without_utf8_mark(bytes).into(), |text| text.into_bytes().into()))
+}
+
+/// Returns `None` if the bytes do not begin with a byte order mark of UTF-16.
+fn from_utf16(bytes: &[u8]) -> Result<Option<String>, TextError> {
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => String::from_utf16le(rest),
+        [0xfe, 0xff, rest @ ..] => String::from_utf16be(rest),
+        _ => return Ok(None),
     };
-    Ok(match utf8 {
-        Cow::Borrowed(bytes) => with_line_feeds(without_marks(bytes)),
-        Cow::Owned(bytes) => Cow::Owned(with_line_feeds(without_marks(&bytes)).into_owned()),
-    })
+    text.map(Some).map_err(|_| TextError::NotUtf16)
 }
 
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<u8>, TextError> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| rest.is_empty()).map(String::into_bytes).ok_or(TextError::Encoding("damaged UTF-16"))
+pub(crate) fn without_utf8_mark(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
 }
 
-/// Removes the marks at the beginning and the end. A tool that does not know the byte order mark can add a second one.
-fn without_marks(mut bytes: &[u8]) -> &[u8] {
-    while let Some(rest) = bytes.strip_prefix(UTF8_MARK) {
-        bytes = rest;
-    }
-    bytes.strip_suffix(&[CONTROL_Z]).unwrap_or(bytes)
-}
-
-/// Replaces CRLF and CR with LF. Also removes a byte order mark after a line break, where `cat` has joined two files.
-fn with_line_feeds(bytes: &[u8]) -> Cow<'_, [u8]> {
-    if memchr::memchr(b'\r', bytes).is_none() && memchr::memmem::find(bytes, b"\n\xef\xbb\xbf").is_none() {
-        return Cow::Borrowed(bytes);
-    }
-    let (mut text, mut rest) = (Vec::with_capacity(bytes.len()), bytes);
-    while let Some(end) = memchr::memchr2(b'\r', b'\n', rest) {
-        text.extend_from_slice(&rest[..end]);
-        text.push(b'\n');
-        rest = rest[end..].strip_prefix(b"\r\n").unwrap_or(&rest[end + 1..]);
-        rest = rest.strip_prefix(UTF8_MARK).unwrap_or(rest);
-    }
-    text.extend_from_slice(rest);
-    Cow::Owned(text)
+fn line_at(text: &[u8], offset: usize) -> usize {
+    memchr::memchr_iter(b'\n', &text[..offset]).count() + 1
 }
 
 /// Removes the line break at the end of a secret that was made from a file.
@@ -135,7 +115,6 @@ mod tests {
             "é: 1\r\nb: 2\r\n".into(),
             "é: 1\rb: 2\r".into(),
             "\u{feff}é: 1\nb: 2\n".into(),
-            "\u{feff}\u{feff}é: 1\r\n\u{feff}b: 2\r\n\x1a".into(),
             utf16("\u{feff}é: 1\r\nb: 2\r\n", u16::to_le_bytes),
             utf16("\u{feff}é: 1\nb: 2\n", u16::to_be_bytes),
         ] {
@@ -148,9 +127,10 @@ mod tests {
         for (saved, cause) in [
             (b"a: 1\r\nb: caf\xe9\n".to_vec(), "line 2 is not valid UTF-8"),
             (b"caf\xe9".to_vec(), "line 1 is not valid UTF-8"),
-            (utf16("a: 1", u16::to_le_bytes), "UTF-16 without a byte order mark"),
-            (b"\xff\xfea".to_vec(), "damaged UTF-16"),
-            (b"\xff\xfe\0\0a\0\0\0".to_vec(), "UTF-32"),
+            (utf16("a: 1", u16::to_le_bytes), "line 1 contains NUL"),
+            (b"\xff\xfea".to_vec(), "not valid UTF-16"),
+            (b"\xff\xfe\0\0a\0\0\0".to_vec(), "line 1 contains NUL"),
+            (b"A=1\r\nB=2\x1a".to_vec(), "line 2 contains NUL or Ctrl-Z"),
             (vec![b'a'; 101], "larger than 100 bytes"),
         ] {
             let error = read(&saved[..], 100).expect_err(cause).to_string();
@@ -160,6 +140,6 @@ mod tests {
 
     #[test]
     fn keeps_other_encodings_in_comments() {
-        assert_eq!(&*normalize(b"\xef\xbb\xbf# caf\xe9\r\n").expect("bytes"), b"# caf\xe9\n");
+        assert_eq!(&*normalize(b"\xef\xbb\xbf# caf\xe9\r\n").expect("bytes"), b"# caf\xe9\r\n");
     }
 }

@@ -81,9 +81,9 @@ pub(crate) fn read_response<M: JsonMessage>(text: &[u8]) -> Result<M, ApiError> 
     }
 }
 
-/// Converts a text with a byte order mark, or in UTF-16, to plain UTF-8.
+/// Converts a text with a byte order mark to plain UTF-8.
 pub(crate) fn as_utf8(text: &[u8]) -> Result<Cow<'_, [u8]>, ApiError> {
-    if text.first() == Some(&b'{') && text.get(1) != Some(&0) {
+    if text.first() == Some(&b'{') {
         return Ok(Cow::Borrowed(text));
     }
     input::text::normalize(text).map_err(|error| ApiError::Malformed(format!("malformed request: {error}")))

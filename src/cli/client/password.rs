@@ -59,10 +59,7 @@ fn first_line(source: impl BufRead) -> Result<String, TextError> {
         io::copy(&mut source, &mut bytes)?;
     }
     let text = text::read(&bytes[..], INPUT_BYTES_MAX)?;
-    match text.lines().next().unwrap_or_default() {
-        line if line.contains('\0') => Err(TextError::Encoding("binary data or UTF-16 without a byte order mark")),
-        line => Ok(line.to_owned()),
-    }
+    Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
 #[cfg(test)]

@@ -106,7 +106,9 @@ fn is_der(bytes: &[u8]) -> bool {
 /// Returns the text without the indentation that a copy from YAML has.
 fn unindented(path: &Path, bytes: &[u8]) -> Result<Vec<u8>, TlsError> {
     let text = text::normalize(bytes).map_err(|error| content(path, error.to_string()))?;
-    Ok(text.split(|byte| *byte == b'\n').flat_map(|line| [line.trim_ascii(), b"\n"]).flatten().copied().collect())
+    // Each of the files that `cat` has joined can begin with a mark, which would hide its first block.
+    let lines = text.split(|byte| b"\r\n".contains(byte)).map(|line| text::without_utf8_mark(line).trim_ascii());
+    Ok(lines.filter(|line| !line.is_empty()).flat_map(|line| [line, b"\n"]).flatten().copied().collect())
 }
 
 fn contains(text: &[u8], part: &str) -> bool {
@@ -134,4 +136,16 @@ fn malformed(path: &Path, error: &pem::Error) -> TlsError {
 
 pub(crate) fn content(path: &Path, what: impl Into<String>) -> TlsError {
     TlsError::Content { path: path.to_owned(), what: what.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_blocks_of_joined_files_from_windows() {
+        let file = b"\xef\xbb\xbf-----BEGIN CERTIFICATE-----\r\nAAAA\r\n-----END CERTIFICATE-----\r\n# caf\xe9\r\n";
+        let text = unindented(Path::new("ca.pem"), &file.repeat(2)).expect("text");
+        assert_eq!(CertificateDer::pem_slice_iter(&text).flatten().count(), 2);
+    }
 }
