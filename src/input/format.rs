@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bytesize::ByteSize;
+
 /// Formats a duration for people, with about three digits.
 pub(crate) fn format_duration(duration: Duration) -> String {
     let secs = duration.as_secs_f64();
@@ -13,13 +15,9 @@ pub(crate) fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// Formats a size in bytes for people.
+/// Formats a size in bytes for people, with a binary unit.
 pub(crate) fn format_bytes(bytes: u64) -> String {
-    match bytes {
-        0..1_024 => format!("{bytes} B"),
-        1_024..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1_024.0),
-        _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
-    }
+    ByteSize(bytes).display().iec().to_string()
 }
 
 /// Formats a time in seconds for people, rounded down to one unit.
@@ -29,5 +27,16 @@ pub(crate) fn format_age(secs: u64) -> String {
         120..7_200 => format!("{} min", secs / 60),
         7_200..172_800 => format!("{} h", secs / 3_600),
         _ => format!("{} days", secs / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_a_size_in_its_largest_unit() {
+        let sizes = [1_023, 1_536, (1 << 20) - 1, 8 << 30, u64::MAX];
+        assert_eq!(sizes.map(format_bytes), ["1023 B", "1.5 KiB", "1.0 MiB", "8.0 GiB", "16.0 EiB"]);
     }
 }

@@ -18,5 +18,5 @@ pub(crate) use self::{
     id::Id,
     scheme::lowercase_scheme,
     time::{format_time, parse_time},
-    units::{parse_bytes, parse_duration, parse_duration_in, parse_ttl},
+    units::{is_plain_number, parse_bytes, parse_duration, parse_duration_in, parse_ttl},
 };

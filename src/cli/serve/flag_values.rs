@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::input::{parse_duration, parse_duration_in};
+use crate::input::{is_plain_number, parse_duration, parse_duration_in};
 
 /// Smallest plain number that is refused as a number of seconds. It equals 11 days, but 1 ms in etcd's nanoseconds.
 const PLAIN_SECONDS_REFUSED: Duration = Duration::from_secs(1_000_000);
@@ -11,11 +11,6 @@ const PLAIN_SECONDS_REFUSED: Duration = Duration::from_secs(1_000_000);
 /// Returns the items of a comma-separated list. Loops in templates leave empty items, which are skipped.
 pub(super) fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
-}
-
-/// Returns true if a duration has no unit.
-pub(super) fn is_plain_number(text: &str) -> bool {
-    !text.contains(char::is_alphabetic) && parse_duration_in(Duration::from_nanos(1), text).is_ok()
 }
 
 /// Parses a duration whose plain numbers are seconds.

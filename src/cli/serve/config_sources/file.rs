@@ -11,8 +11,8 @@ use super::{
     yaml::{self, Entry},
 };
 use crate::{
-    cli::serve::{etcd_flags::Class, flag_values::is_plain_number},
-    input::text,
+    cli::serve::etcd_flags::Class,
+    input::{is_plain_number, text},
 };
 
 /// Maximum size of the configuration file, in bytes.

@@ -282,7 +282,7 @@ fn errors_name_the_key_and_its_line() {
         ("zzz: 1", "FILE line 1: zzz is no setting; revgate serve --help lists all settings"),
         ("name: a\nmax-txn-ops: many", "max-txn-ops in FILE line 2: \"many\": invalid digit found in string"),
         ("auto-compaction-mode: daily", "auto-compaction-mode in FILE line 1: \"daily\" is none of periodic, revision"),
-        ("drain-timeout: 10 w", "drain-timeout in FILE line 1: \"10 w\": expected a duration such as"),
+        ("drain-timeout: 10M", "drain-timeout in FILE line 1: \"10M\": expected a duration such as"),
         ("drain-timeout: 5000000000", "drain-timeout in FILE line 1: \"5000000000\": the number could mean seconds or"),
         ("backend-batch-interval: 1.5", "backend-batch-interval in FILE line 1: \"1.5\" is no whole number of nano"),
         ("auth-token-ttl: 3.000", "auth-token-ttl in FILE line 1: \"3.000\": expected a whole number of seconds"),
@@ -378,7 +378,7 @@ fn sizes_and_retentions_may_have_units() {
     assert_eq!(config.quota_backend_bytes, 8 << 30);
     assert_eq!(config.auto_compaction, AutoCompaction::Periodic(std::time::Duration::from_secs(7 * 86_400)));
     let error = read_file("quota-backend-bytes: 8G\n").expect_err("an ambiguous unit");
-    let expected = "quota-backend-bytes in FILE line 1: \"8G\": the unit G is ambiguous";
+    let expected = "quota-backend-bytes in FILE line 1: \"8G\": expected a number of bytes, or a size such as";
     assert!(error.starts_with(expected), "{error}");
 }
 

@@ -5,7 +5,7 @@ use std::{any::TypeId, time::Duration};
 use clap::Arg;
 
 use super::names::long_name;
-use crate::cli::serve::{flag_values::is_plain_number, follow_flags::HIDDEN_PASSWORD};
+use crate::{cli::serve::follow_flags::HIDDEN_PASSWORD, input::is_plain_number};
 
 /// Flags for which an empty value is a value, which overrides other sources.
 const MAY_BE_EMPTY: [&str; 10] = [
