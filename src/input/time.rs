@@ -8,23 +8,25 @@ use super::units::parse_duration;
 
 const TIME_EXPECTED: &str = "expected a time such as 2026-12-25T09:30:00Z, or a duration before now such as -10m";
 const ZONE_EXPECTED: &str = "A time needs its zone as Z, UTC or an offset such as +01:00";
-/// Formats of ISO 8601, of logs, and of `date` in several locales. The name of a zone is replaced with its offset first.
-const TIME_FORMATS: [&str; 15] = [
-    "%a %b %e %H:%M:%S %Y %z",
-    "%a %b %e %Y %H:%M:%S %z",
+/// Formats for chrono. It reads no names of zones, so these are replaced with their offsets first.
+const TIME_FORMATS: [&str; 14] = [
+    // RFC 3339, also without seconds.
     "%Y-%m-%dT%H:%M:%S%.f %#z",
     "%Y-%m-%d %H:%M:%S%.f %#z",
     "%Y-%m-%dT%H:%M %#z",
     "%Y-%m-%d %H:%M %#z",
-    "%Y%m%dT%H%M%S %#z",
-    "%Y/%m/%d %H:%M:%S%.f %#z",
-    "%d/%b/%Y:%H:%M:%S %#z",
-    "%a %Y-%m-%d %H:%M:%S %#z",
+    // `date` in the English locales, and RFC 2822.
     "%a %b %e %H:%M:%S %#z %Y",
     "%a %b %e %I:%M:%S %p %#z %Y",
     "%a %e %b %H:%M:%S %#z %Y",
     "%a %e %b %Y %H:%M:%S %#z",
     "%a %e %b %Y %I:%M:%S %p %#z",
+    "@%s%.f",
+    // The logs of Go programs, web servers, systemd and git.
+    "%Y/%m/%d %H:%M:%S%.f %#z",
+    "%d/%b/%Y:%H:%M:%S %#z",
+    "%a %Y-%m-%d %H:%M:%S %#z",
+    "%a %b %e %H:%M:%S %Y %z",
 ];
 
 /// Names of zones that have one meaning in the tz database, by offset.
@@ -47,33 +49,23 @@ const ZONES: [(&str, &[&str]); 12] = [
 /// Returns the time since the Unix epoch; an earlier time counts as the epoch.
 pub(crate) fn parse_time(text: &str, now: Duration) -> Result<Duration, String> {
     let text = text.trim();
-    let time = if let Some(duration) = text.strip_prefix(['-', '−']) {
-        parse_age(duration).map(|ago| now.saturating_sub(ago))
-    } else if let Some(seconds) = text.strip_prefix('@') {
-        parse_duration(seconds).ok().filter(|_| seconds.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.'))
-    } else {
-        // In a query, the plus sign of a zone arrives as a space unless the client encodes it.
-        let with_plus =
-            text.rsplit_once(' ').filter(|(_, zone)| zone.len() >= 4).map(|(time, zone)| format!("{time}+{zone}"));
-        let millis = parse_date(text).or_else(|| parse_date(&with_plus?));
-        millis.map(|millis| Duration::from_millis(millis.try_into().unwrap_or(0)))
+    let time = match text.strip_prefix('-') {
+        Some(duration) => parse_duration(duration).ok().map(|ago| now.saturating_sub(ago)),
+        None => parse_date(text).or_else(|| parse_date(&with_plus_sign(text)?)),
     };
     time.ok_or_else(|| format!("{TIME_EXPECTED}. {ZONE_EXPECTED}"))
 }
 
-/// Parses a duration that may begin with weeks.
-fn parse_age(text: &str) -> Option<Duration> {
-    let Some((weeks, rest)) = text.split_once('w') else { return parse_duration(text).ok() };
-    let days = parse_duration(&format!("{weeks}d")).ok().filter(|_| weeks.parse::<f64>().is_ok())?;
-    Some(7 * days + if rest.is_empty() { Duration::ZERO } else { parse_duration(rest).ok()? })
+/// Restores the plus sign of an offset. In a query, it arrives as a space unless the client encodes it.
+fn with_plus_sign(text: &str) -> Option<String> {
+    text.rsplit_once(' ').filter(|(_, zone)| zone.len() >= 4).map(|(time, zone)| format!("{time}+{zone}"))
 }
 
-/// Returns milliseconds since the Unix epoch.
-fn parse_date(text: &str) -> Option<i64> {
+/// Returns the time since the Unix epoch, in whole milliseconds.
+fn parse_date(text: &str) -> Option<Duration> {
     let text = text.to_ascii_uppercase().replace(", ", " ").replace(',', ".");
     let mut words = Vec::from_iter(text.split_whitespace());
-    // Go prints the name of the zone after its offset, and then the monotonic time.
-    words.pop_if(|word| word.starts_with("M="));
+    // Go prints the name of the zone after its offset.
     if let [.., offset, name] = words[..]
         && offset.starts_with(['+', '-'])
         && name.chars().all(char::is_alphabetic)
@@ -84,12 +76,13 @@ fn parse_date(text: &str) -> Option<i64> {
         Some((offset, _)) => (*offset).to_owned(),
         // Without its minutes, an offset would take the next number for them.
         None if word.len() == 3 && word.starts_with(['+', '-']) => format!("{word}00"),
-        None => word.strip_prefix("GMT").filter(|offset| offset.len() >= 5).unwrap_or(word).to_owned(),
+        None => word.to_owned(),
     };
     let text = Vec::from_iter(words.into_iter().map(with_offset)).join(" ");
-    let time = TIME_FORMATS.iter().find_map(|format| DateTime::parse_from_str(&text, format).ok());
-    // A year of two digits would select the empty store.
-    time.filter(|time| time.year() >= 1_000).map(|time| time.timestamp_millis())
+    let time = TIME_FORMATS.iter().find_map(|format| DateTime::parse_from_str(&text, format).ok())?;
+    let millis = time.timestamp_millis().try_into().unwrap_or(0);
+    // A year of two digits would select the empty store. Milliseconds after `@` give a year of five digits.
+    (1_000..=9_999).contains(&time.year()).then(|| Duration::from_millis(millis))
 }
 
 /// Formats milliseconds since the Unix epoch according to RFC 3339, in UTC.
@@ -132,15 +125,16 @@ mod tests {
             "Fri, 25 Dec 2026 09:30:00 GMT",
             "Fri 2026-12-25 09:30:00 UTC",
             "25/Dec/2026:09:30:00 +0000",
-            "20261225T093000Z",
             "Fri Dec 25 10:30:00 CET 2026",
             "Fri Dec 25 06:30:00 -03 2026",
             "Fri Dec 25 09:30:00 2026 +0000",
-            "Fri Dec 25 2026 10:30:00 GMT+0100",
-            "2026-12-25 09:30:00 +0000 UTC m=+0.1",
+            "Fri 25 Dec 09:30:00 GMT 2026",
+            "Fri 25 Dec 2026 04:30:00 AM EST",
+            "2026/12/25 09:30:00 +0000",
         ] {
             assert_eq!(parse(text).as_deref(), Ok("2026-12-25T09:30:00.000Z"), "{text}");
         }
+        assert_eq!(parse("@1798191000.001").as_deref(), Ok("2026-12-25T09:30:00.001Z"));
         assert_eq!(["-1w", "-2w1d"].map(parse), ["-7d", "-15d"].map(parse));
         for text in ["1969-01-01T00:00:00Z", "-30000d"] {
             assert_eq!(parse(text).as_deref(), Ok("1970-01-01T00:00:00.000Z"), "{text}");
@@ -150,6 +144,7 @@ mod tests {
             "-",
             "10m",
             "--10m",
+            "-10M",
             "7",
             "2026-12-25",
             "2026-12-25T09:30:00",
@@ -162,6 +157,8 @@ mod tests {
             "2026-12-25 09:30 UTC+1",
             "@",
             "@1h",
+            "@-1",
+            "@99999999999999999999",
             "@1798191000000",
         ] {
             assert!(parse(text).is_err_and(|error| error.starts_with(TIME_EXPECTED)), "{text}");
