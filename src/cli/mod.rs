@@ -24,7 +24,6 @@ mod snapshot;
 mod sync;
 mod upgrade;
 mod usage;
-mod yaml;
 
 use std::{ffi::OsString, process::ExitCode};
 

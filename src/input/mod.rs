@@ -1,4 +1,4 @@
-//! Parsers for text that people write: files, times, durations, sizes, booleans, IDs and URL schemes.
+//! Parsers for text that people write: files, YAML, times, durations, sizes, booleans, IDs and URL schemes.
 //!
 //! Flags, variables, configuration files, query parameters and commands all use these parsers, so each of them accepts
 //! what another one prints or accepts. An error says what was expected. The caller adds the name of the setting.
@@ -9,7 +9,9 @@ mod id;
 mod scheme;
 pub(crate) mod text;
 mod time;
+pub(crate) mod tree;
 mod units;
+pub(crate) mod yaml;
 
 pub(crate) use self::format::{format_bytes, format_duration};
 pub(crate) use self::{

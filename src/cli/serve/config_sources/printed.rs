@@ -3,10 +3,8 @@
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::{
-    CONFIG_FILE, ETCD_PREFIX, VARIABLE_PREFIX,
-    yaml::{Entry, FileError, invalid},
-};
+use super::{CONFIG_FILE, ETCD_PREFIX, VARIABLE_PREFIX, entries::Entry};
+use crate::input::tree::{FileError, invalid};
 
 /// Column names of the table.
 pub(in crate::cli) const TABLE_HEAD: [&str; 3] = ["setting", "value", "from"];

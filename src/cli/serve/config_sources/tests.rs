@@ -288,7 +288,8 @@ fn errors_name_the_key_and_its_line() {
         ("auth-token-ttl: 3.000", "auth-token-ttl in FILE line 1: \"3.000\": expected a whole number of seconds"),
         ("heartbeat-interval: 1500us", "heartbeat-interval in FILE line 1: \"1500us\": expected a whole number of"),
         ("client-cert-auth: ja", "client-cert-auth in FILE line 1: \"ja\": expected true or false"),
-        ("name: a\nname: b", "FILE line 2: name is set twice: --name is also in line 1"),
+        ("name: a\nname: b", "FILE line 2: name repeats the name in line 1"),
+        ("log-outputs: a\nlog-output: b", "FILE line 2: log-output is set twice: --log-outputs is also in line 1"),
         (
             "cert-file: a\nclient-transport-security:\n  cert-file: b",
             "FILE line 3: client-transport-security/cert-file is",

@@ -5,10 +5,9 @@
 
 use std::collections::HashMap;
 
-use super::tree::{Field, Node};
-use crate::cli::{
-    output,
-    yaml::{FileError, invalid},
+use crate::{
+    cli::output,
+    input::tree::{Field, FileError, Node, invalid},
 };
 
 const BLANKS: [char; 2] = [' ', '\t'];

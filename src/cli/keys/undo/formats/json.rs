@@ -8,13 +8,10 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-use super::{
-    json_comments,
-    tree::{Field, Node, check_depth, check_fields},
-};
-use crate::cli::{
-    output::terminal,
-    yaml::{FileError, invalid},
+use super::json_comments;
+use crate::{
+    cli::output::terminal,
+    input::tree::{Field, FileError, Node, check_depth, check_fields, invalid},
 };
 
 /// Parses an object of names and values. It may have comments and trailing commas.

@@ -1,6 +1,6 @@
 //! Converts JSON with comments and trailing commas, as editors and .NET accept it, to plain JSON.
 
-use crate::cli::yaml::{FileError, invalid};
+use crate::input::tree::{FileError, invalid};
 
 const UNCLOSED: &str = "the comment is not closed: end it with */";
 

@@ -2,13 +2,11 @@
 
 mod entries;
 mod env;
+mod flatten;
 mod format;
 mod json;
 mod json_comments;
 mod stores;
-mod tree;
-mod yaml;
-mod yaml_brackets;
 
 use base64_simd::STANDARD;
 
@@ -20,7 +18,10 @@ use crate::{
     cli::{
         keys::{target::Target, text::shown},
         output,
-        yaml::{FileError, invalid},
+    },
+    input::{
+        tree::{FileError, check_unique, invalid},
+        yaml,
     },
     proto::mvccpb::KeyValue,
     sort,
@@ -38,7 +39,7 @@ pub(super) fn parse(
     if is_relative && !target.is_folder() {
         return Err("--relative needs a folder, whose name ends in a slash".into());
     }
-    let settings = |fields| tree::flatten(fields, target.name());
+    let settings = |fields| flatten::flatten(fields, target.name());
     let below_target = |entries| below(target, entries, is_relative);
     let entries = match format {
         Format::Export => {
@@ -94,7 +95,7 @@ fn sorted(entries: Vec<(KeyValue, usize)>) -> Result<Vec<KeyValue>, FileError> {
     if let Some((_, line)) = entries.iter().find(|(entry, _)| entry.key.is_empty()) {
         return invalid(*line, "the name is empty");
     }
-    tree::check_unique(entries.iter().map(|(entry, line)| (&entry.key[..], *line)))?;
+    check_unique(entries.iter().map(|(entry, line)| (&entry.key[..], *line)))?;
     let mut entries = Vec::from_iter(entries.into_iter().map(|(entry, _)| entry));
     sort::by(&mut entries, |a, b| a.key.cmp(&b.key));
     Ok(entries)

@@ -10,11 +10,8 @@ use super::{
     json::{Lines, document, part},
 };
 use crate::{
-    cli::{
-        keys::text::shown,
-        output,
-        yaml::{FileError, invalid},
-    },
+    cli::{keys::text::shown, output},
+    input::tree::{FileError, invalid},
     proto::mvccpb::KeyValue,
 };
 

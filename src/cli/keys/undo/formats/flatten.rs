@@ -1,61 +1,15 @@
-//! Settings as a tree, and their conversion to keys: an object becomes a folder, and a list one key with JSON.
-
-use std::collections::HashMap;
+//! Converts settings to keys: an object becomes a folder, and a list one key with JSON.
 
 use serde_json::Value;
 
 use crate::{
-    cli::{
-        keys::text::shown,
-        output,
-        yaml::{FileError, invalid},
-    },
+    cli::{keys::text::shown, output},
+    input::tree::{Field, FileError, Node, invalid},
     proto::mvccpb::KeyValue,
 };
 
-/// Maximum depth of nested objects and lists.
-const DEPTH_MAX: usize = 64;
 /// Maximum size of all full names, in bytes. Each of them repeats the names of its folders.
 const NAMES_BYTES_MAX: usize = 1 << 30;
-
-/// A value in a file.
-#[derive(Clone, Debug)]
-pub(super) enum Node {
-    Null,
-    Text(String),
-    /// A number or a boolean, as it is written. The text is valid JSON.
-    Literal(String),
-    List(Vec<Node>),
-    Object(Vec<Field>),
-}
-
-/// A named value.
-#[derive(Clone, Debug)]
-pub(super) struct Field {
-    pub(super) name: String,
-    pub(super) line: usize,
-    pub(super) value: Node,
-}
-
-pub(super) fn check_depth(depth: usize, line: usize) -> Result<(), FileError> {
-    if depth > DEPTH_MAX { invalid(line, format!("at most {DEPTH_MAX} levels are allowed")) } else { Ok(()) }
-}
-
-/// Fails at the first name that has occurred before. Each name comes with its line.
-pub(super) fn check_unique<'n>(names: impl Iterator<Item = (&'n [u8], usize)>) -> Result<(), FileError> {
-    let mut lines = HashMap::new();
-    for (name, line) in names {
-        if let Some(first) = lines.insert(name, line) {
-            return invalid(line, format!("{} repeats the name in line {first}: remove one of them", shown(name)));
-        }
-    }
-    Ok(())
-}
-
-/// Fails if two fields of an object have the same name.
-pub(super) fn check_fields(fields: &[Field]) -> Result<(), FileError> {
-    check_unique(fields.iter().map(|field| (field.name.as_bytes(), field.line)))
-}
 
 /// Returns the keys of an object below a folder, each with its line.
 pub(super) fn flatten(fields: Vec<Field>, folder: &[u8]) -> Result<Vec<(KeyValue, usize)>, FileError> {
