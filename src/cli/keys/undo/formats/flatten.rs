@@ -58,7 +58,7 @@ impl Flat {
 }
 
 /// Returns compact JSON. `serde_json` would round long numbers, and sort the fields.
-fn json(node: Node) -> String {
+pub(super) fn json(node: Node) -> String {
     match node {
         Node::Null => "null".into(),
         Node::Text(text) => Value::String(text).to_string(),

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use clap::ValueEnum;
 use serde_json::value::RawValue;
 
-use super::{json::explain, json_comments};
+use super::{flatten, json};
 use crate::cli::output;
 
 /// A format of `revgate import`.
@@ -39,18 +39,6 @@ impl Format {
     /// Returns the format of a file. If the content decides that values are decoded, says so, or fails if the
     /// import `deletes`.
     pub(in crate::cli::keys::undo) fn of(path: &Path, text: &str, deletes: bool) -> Result<Format, String> {
-        Format::of_plain(path, text, deletes).or_else(|error| match json_comments::remove(text) {
-            // Only settings may have comments.
-            Ok(plain) if plain != text => match Format::of_plain(path, &plain, deletes)? {
-                Format::Json => Ok(Format::Json),
-                _ => Err(error),
-            },
-            Err(unclosed) if text.trim_start().starts_with(['{', '/']) => Err(unclosed.to_string()),
-            _ => Err(error),
-        })
-    }
-
-    fn of_plain(path: &Path, text: &str, deletes: bool) -> Result<Format, String> {
         let mut values = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
         let is_bracketed = text.trim_start().starts_with(['{', '[']);
         match (values.next(), Format::of_name(path)) {
@@ -58,7 +46,14 @@ impl Format {
             (Some(Ok(first)), _) if is_bracketed => Format::of_json(first.get(), values.next().is_none(), deletes),
             (_, Some(format)) if format != Format::Json => Ok(format),
             (None, _) => Ok(Format::Export),
-            (Some(Err(error)), by_name) if is_bracketed || by_name.is_some() => Err(explain(&error, text).to_string()),
+            (Some(Err(error)), by_name) if by_name.is_some() || text.trim_start().starts_with(['{', '[', '/']) => {
+                let plain = flatten::json(json::tree(text).map_err(|error| error.to_string())?);
+                // Only settings may have comments and trailing commas.
+                match Format::of_json(&plain, true, deletes)? {
+                    Format::Json => Ok(Format::Json),
+                    _ => Err(format!("line {}: is not JSON: {}", error.line(), json::cause(&error))),
+                }
+            }
             _ => {
                 let line = text[..text.len() - text.trim_start().len()].matches('\n').count() + 1;
                 Err(format!("line {line}: expected JSON: for YAML or .env, add --format yaml or --format env"))

@@ -1,124 +1,96 @@
 //! Reads JSON with the line of each name and the text of each number. A repeated name is an error.
 
-use std::fmt;
-
-use serde::{
-    Deserialize, Deserializer,
-    de::{MapAccess, Visitor},
-};
+use jsonc_parser::{CollectOptions, ParseOptions, ast::Value, common::Ranged as _};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::json_comments;
 use crate::{
     cli::output::terminal,
     input::tree::{Field, FileError, Node, check_depth, check_fields, invalid},
 };
 
-/// Parses an object of names and values. It may have comments and trailing commas.
+/// JSON with comments and trailing commas, as editors and .NET accept it.
+const SYNTAX: ParseOptions = ParseOptions {
+    allow_comments: true,
+    allow_trailing_commas: true,
+    allow_bare_decimal_point_numbers: false,
+    allow_extended_string_escapes: false,
+    allow_hexadecimal_numbers: false,
+    allow_loose_object_property_names: false,
+    allow_missing_commas: false,
+    allow_non_finite_numbers: false,
+    allow_single_quoted_strings: false,
+    allow_unary_plus_numbers: false,
+};
+
+/// Parses an object of names and values.
 pub(super) fn parse(text: &str) -> Result<Vec<Field>, FileError> {
-    let text = &json_comments::remove(text)?;
-    let mut lines = Lines::new(text);
-    let root: &RawValue = document(text)?;
-    let line = lines.of(root);
-    match node(root, &mut lines, 0)? {
+    match tree(text)? {
         Node::Object(fields) => Ok(fields),
-        _ => invalid(line, r#"expected an object such as {"port":5432}: check --format"#),
+        _ => {
+            Err(FileError { line: None, problem: r#"expected an object such as {"port":5432}: check --format"#.into() })
+        }
     }
 }
 
-/// Parses a whole text.
-pub(super) fn document<'t, T: Deserialize<'t>>(text: &'t str) -> Result<T, FileError> {
-    serde_json::from_str(text).map_err(|error| explain(&error, text))
+/// Parses any value. A text without one gives null.
+pub(super) fn tree(text: &str) -> Result<Node, FileError> {
+    match jsonc_parser::parse_to_ast(text, &CollectOptions::default(), &SYNTAX) {
+        Ok(parsed) => parsed.value.map_or(Ok(Node::Null), |root| node(root, &mut Lines::new(text), 0)),
+        Err(error) => invalid(error.line_display(), format!("is not JSON: {}", error.kind())),
+    }
 }
 
-/// Returns the line of an error in a text, and the mistake that people usually make there.
-pub(super) fn explain(error: &serde_json::Error, text: &str) -> FileError {
-    let line_start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
-    let offset = line_start + error.column().saturating_sub(1);
-    let (mut before, rest) = text.split_at_checked(offset).unwrap_or((text.trim_end(), ""));
-    let problem = match rest.chars().next() {
-        _ if error.is_data() => format!("{}: check --format", cause_without_value(error)),
-        _ if error.is_eof() => format!("{}: the file is cut short, or lacks a bracket or a quote", cause(error)),
-        Some('}' | ']') if before.trim_end().ends_with(',') => {
-            before = before.trim_end();
-            "this comma must not stand before a closing bracket: remove it".into()
-        }
-        Some('/' | '#') => "only settings may have comments, which begin with // or /*: remove this one".into(),
-        Some('`') => "the line belongs to Markdown: remove it".into(),
-        Some(other) if !other.is_ascii() => format!("{}, but found {other:?}", cause(error)),
-        _ => format!("{}: correct the JSON", cause(error)),
-    };
-    FileError { line: Some(before.matches('\n').count() + 1), problem }
-}
-
-/// Parses a value that begins at `line`.
-pub(super) fn part<'t, T: Deserialize<'t>>(json: &'t RawValue, line: usize) -> Result<T, FileError> {
-    serde_json::from_str(json.get())
-        .or_else(|error| invalid(line + error.line().saturating_sub(1), cause_without_value(&error)))
-}
-
-fn node(json: &RawValue, lines: &mut Lines<'_>, depth: usize) -> Result<Node, FileError> {
-    let line = lines.of(json);
-    check_depth(depth, line)?;
-    Ok(match json.get().as_bytes().first() {
-        Some(b'{') => {
+fn node(value: Value<'_>, lines: &mut Lines<'_>, depth: usize) -> Result<Node, FileError> {
+    check_depth(depth, lines.at(value.start()))?;
+    Ok(match value {
+        Value::Object(object) => {
             let mut fields = Vec::new();
-            for (name, value) in part::<Pairs<'_>>(json, line)?.0 {
-                let line = lines.of(name);
-                fields.push(Field { name: part(name, line)?, line, value: node(value, lines, depth + 1)? });
+            for property in object.properties {
+                let line = lines.at(property.name.start());
+                let value = node(property.value, lines, depth + 1)?;
+                fields.push(Field { name: property.name.into_string(), line, value });
             }
             check_fields(&fields)?;
             Node::Object(fields)
         }
-        Some(b'[') => {
-            let items: Vec<&RawValue> = part(json, line)?;
-            Node::List(items.into_iter().map(|item| node(item, lines, depth + 1)).collect::<Result<_, _>>()?)
+        Value::Array(array) => {
+            Node::List(array.elements.into_iter().map(|item| node(item, lines, depth + 1)).collect::<Result<_, _>>()?)
         }
-        Some(b'"') => Node::Text(part(json, line)?),
-        Some(b'n') => Node::Null,
-        _ => Node::Literal(json.get().to_owned()),
+        Value::StringLit(text) => Node::Text(text.value.into_owned()),
+        Value::NumberLit(number) => Node::Literal(number.value.to_owned()),
+        Value::BooleanLit(boolean) => Node::Literal(boolean.value.to_string()),
+        Value::NullKeyword(_) => Node::Null,
     })
+}
+
+/// Parses a value of plain JSON that begins at `line`.
+pub(super) fn typed<'t, T: Deserialize<'t>>(json: &'t str, line: usize) -> Result<T, FileError> {
+    serde_json::from_str(json)
+        .or_else(|error| invalid(line + error.line().saturating_sub(1), cause_without_value(&error)))
 }
 
 /// Finds the lines of the values of a text, in the order of the text.
 pub(super) struct Lines<'t> {
-    rest: &'t str,
+    text: &'t str,
+    offset: usize,
     line: usize,
 }
 
 impl<'t> Lines<'t> {
     pub(super) fn new(text: &'t str) -> Lines<'t> {
-        Lines { rest: text, line: 1 }
+        Lines { text, offset: 0, line: 1 }
     }
 
+    /// Returns the line of a value that is a slice of the text.
     pub(super) fn of(&mut self, value: &RawValue) -> usize {
-        let (before, rest) = self.rest.split_at(value.get().as_ptr().addr() - self.rest.as_ptr().addr());
-        (self.rest, self.line) = (rest, self.line + before.matches('\n').count());
+        self.at(value.get().as_ptr().addr() - self.text.as_ptr().addr())
+    }
+
+    fn at(&mut self, offset: usize) -> usize {
+        self.line += self.text[self.offset..offset].matches('\n').count();
+        self.offset = offset;
         self.line
-    }
-}
-
-/// The names and values of an object. A map would drop repeated names.
-struct Pairs<'t>(Vec<(&'t RawValue, &'t RawValue)>);
-
-impl<'t> Deserialize<'t> for Pairs<'t> {
-    fn deserialize<D: Deserializer<'t>>(deserializer: D) -> Result<Pairs<'t>, D::Error> {
-        deserializer.deserialize_map(Pairs(Vec::new()))
-    }
-}
-
-impl<'t> Visitor<'t> for Pairs<'t> {
-    type Value = Pairs<'t>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'t>>(mut self, mut map: A) -> Result<Pairs<'t>, A::Error> {
-        while let Some(pair) = map.next_entry()? {
-            self.0.push(pair);
-        }
-        Ok(self)
     }
 }
 

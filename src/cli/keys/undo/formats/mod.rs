@@ -5,7 +5,6 @@ mod env;
 mod flatten;
 mod format;
 mod json;
-mod json_comments;
 mod stores;
 
 use base64_simd::STANDARD;

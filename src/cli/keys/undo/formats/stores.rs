@@ -7,7 +7,7 @@ use serde_json::{Value, value::RawValue};
 
 use super::{
     entries::lease_id,
-    json::{Lines, document, part},
+    json::{Lines, typed},
 };
 use crate::{
     cli::{keys::text::shown, output},
@@ -53,9 +53,9 @@ struct EtcdPair {
 pub(super) fn consul(text: &str) -> Result<Vec<(KeyValue, usize)>, FileError> {
     let (mut entries, mut lines) = (Vec::new(), Lines::new(text));
     let mut flagged = 0;
-    for item in document::<Vec<&RawValue>>(text)? {
+    for item in typed::<Vec<&RawValue>>(text, 1)? {
         let line = lines.of(item);
-        let ConsulPair { key, flags, value } = part(item, line)?;
+        let ConsulPair { key, flags, value } = typed(item.get(), line)?;
         let value = decode(&value.unwrap_or_default(), || format!("the value of {}", shown(key.as_bytes())), line)?;
         flagged += usize::from(flags.as_u64().is_some_and(|flags| flags != 0));
         entries.push((KeyValue { key: key.into(), value, ..Default::default() }, line));
@@ -68,7 +68,7 @@ pub(super) fn consul(text: &str) -> Result<Vec<(KeyValue, usize)>, FileError> {
 
 /// Returns the keys of etcdctl's output, each with its line. With `must_be_whole`, a part of the range is an error.
 pub(super) fn etcdctl(text: &str, must_be_whole: bool) -> Result<Vec<(KeyValue, usize)>, FileError> {
-    let EtcdRange { kvs, more, count } = document(text)?;
+    let EtcdRange { kvs, more, count } = typed(text, 1)?;
     // The JSON API of etcd writes numbers as strings.
     let count = count.and_then(|count| count.to_string().trim_matches('"').parse().ok());
     let is_partial = more || count.is_some_and(|count: usize| count > kvs.len());
@@ -79,7 +79,7 @@ pub(super) fn etcdctl(text: &str, must_be_whole: bool) -> Result<Vec<(KeyValue, 
     let (mut entries, mut lines, mut has_values) = (Vec::new(), Lines::new(text), false);
     for item in kvs {
         let line = lines.of(item);
-        let EtcdPair { key, value, lease } = part(item, line)?;
+        let EtcdPair { key, value, lease } = typed(item.get(), line)?;
         has_values |= value.is_some();
         let key = decode(&key, || "the key".into(), line)?;
         let value = decode(&value.unwrap_or_default(), || format!("the value of {}", shown(&key)), line)?;
