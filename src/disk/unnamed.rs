@@ -3,7 +3,10 @@
 use std::{
     fs,
     io::{self, Seek as _},
-    os::{fd::AsRawFd as _, unix::fs::OpenOptionsExt as _},
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    },
     path::{Path, PathBuf},
 };
 
@@ -14,6 +17,9 @@ use rustix::{
 
 use super::{Disk, File, OpenMode, RealDisk, real::RealFile, sync_parent};
 use crate::sync::Mutex;
+
+/// The mode of all files of a member.
+const PRIVATE_MODE: u32 = 0o600;
 
 /// The real disk, except for one path. Its file gets that name only when a directory above it is renamed.
 #[derive(Debug)]
@@ -33,19 +39,10 @@ impl UnnamedFile {
         (UnnamedFile::new(path.clone()), path)
     }
 
-    fn create(&self) -> io::Result<fs::File> {
-        #[cfg(target_os = "linux")]
-        if let Some(Ok(file)) = self.path.parent().map(|dir| private().custom_flags(libc::O_TMPFILE).open(dir)) {
-            return Ok(file);
-        }
-        let file = private().create_new(true).open(&self.path)?;
-        RealDisk.remove(&self.path).map(|()| file)
-    }
-
     fn give_name(&self, mut file: fs::File) -> io::Result<()> {
-        let descriptor = format!("/proc/self/fd/{}", file.as_raw_fd());
-        if retry_on_intr(|| rustix::fs::linkat(CWD, &descriptor, CWD, &self.path, AtFlags::SYMLINK_FOLLOW)).is_err() {
-            let mut copy = private().create_new(true).open(&self.path)?;
+        // Only a file from `O_TMPFILE` can get a name. A file system without that flag needs a copy.
+        if self.link(&file).is_err() {
+            let mut copy = fs::File::options().write(true).create_new(true).mode(PRIVATE_MODE).open(&self.path)?;
             let copied = file.rewind().and_then(|()| io::copy(&mut file, &mut copy));
             copied.inspect_err(|_| drop(RealDisk.remove(&self.path)))?;
             file = copy;
@@ -53,10 +50,13 @@ impl UnnamedFile {
         file.sync_all()?;
         sync_parent(&RealDisk, &self.path)
     }
-}
 
-fn private() -> fs::OpenOptions {
-    fs::OpenOptions::new().read(true).write(true).mode(0o600).clone()
+    fn link(&self, file: &fs::File) -> io::Result<()> {
+        // Until now, the file has the mode that the umask allows.
+        file.set_permissions(fs::Permissions::from_mode(PRIVATE_MODE))?;
+        let descriptor = format!("/proc/self/fd/{}", file.as_raw_fd());
+        Ok(retry_on_intr(|| rustix::fs::linkat(CWD, &descriptor, CWD, &self.path, AtFlags::SYMLINK_FOLLOW))?)
+    }
 }
 
 impl Disk for UnnamedFile {
@@ -66,7 +66,7 @@ impl Disk for UnnamedFile {
         }
         let mut file = self.file.lock();
         if [OpenMode::CreateNew, OpenMode::CreateOrTruncate].contains(&mode) {
-            *file = Some(self.create()?);
+            *file = Some(tempfile::tempfile_in(path.parent().ok_or(io::ErrorKind::InvalidInput)?)?);
         }
         Ok(Box::new(RealFile(file.as_ref().ok_or(io::ErrorKind::NotFound)?.try_clone()?)))
     }
@@ -94,5 +94,26 @@ impl Disk for UnnamedFile {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         RealDisk.sync_dir(dir)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn the_file_gets_its_name_with_the_rename_and_only_its_owner_can_read_it() {
+        let root = tempfile::tempdir().unwrap();
+        let (before, after) = (root.path().join("before"), root.path().join("after"));
+        fs::create_dir(&before).unwrap();
+        let disk = UnnamedFile::new(before.join("db"));
+        disk.open(&before.join("db"), OpenMode::CreateNew).unwrap().write_all_at(b"data", 0).unwrap();
+        assert_eq!(fs::read_dir(&before).unwrap().count(), 0);
+
+        disk.rename(&before, &after).unwrap();
+        assert_eq!(fs::read(after.join("db")).unwrap(), b"data");
+        assert_eq!(fs::metadata(after.join("db")).unwrap().permissions().mode() & 0o777, 0o600);
     }
 }

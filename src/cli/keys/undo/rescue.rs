@@ -6,10 +6,11 @@ use std::{
     path::PathBuf,
 };
 
+use tempfile::NamedTempFile;
+
 use super::{
     comparison::Source,
     plan::{Goal, Plan},
-    spool::create_private_file,
     step::Action,
 };
 use crate::{
@@ -43,9 +44,9 @@ pub(super) async fn rescue(client: &Client, goals: &[Goal<'_>], plans: &mut [Pla
     Some(advice)
 }
 
-/// Writes the puts of a plan in the format of `revgate export`.
+/// Writes the puts of a plan in the format of `revgate export`, to a file that only its owner can read.
 fn save(plan: &mut Plan<'_>) -> io::Result<PathBuf> {
-    let (file, path) = create_private_file()?;
+    let (file, path) = NamedTempFile::with_prefix("revgate-plan-")?.into_parts();
     let mut file = BufWriter::new(file);
     plan.visit_copy(&mut |step| {
         if step.action == Action::Delete {
@@ -61,5 +62,5 @@ fn save(plan: &mut Plan<'_>) -> io::Result<PathBuf> {
         file.write_all(&line)
     })?;
     file.into_inner()?.sync_all()?;
-    Ok(path)
+    Ok(path.keep()?)
 }

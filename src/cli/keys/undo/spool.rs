@@ -1,11 +1,8 @@
 //! A temporary file for the steps of a large plan. It has no name, so it ends with the process.
 
 use std::{
-    env,
-    fs::{self, File},
+    fs::File,
     io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
-    path::PathBuf,
 };
 
 use bytes::Bytes;
@@ -18,16 +15,9 @@ pub(super) struct SpoolWriter(BufWriter<File>);
 #[derive(Debug)]
 pub(super) struct Spool(BufReader<File>);
 
-/// Creates a temporary file that only its owner can read.
-pub(super) fn create_private_file() -> io::Result<(File, PathBuf)> {
-    let path = env::temp_dir().join(format!("revgate-plan-{:016x}", fastrand::u64(..)));
-    Ok((File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?, path))
-}
-
 impl SpoolWriter {
     pub(super) fn create(steps: &[Step]) -> io::Result<SpoolWriter> {
-        let (file, path) = create_private_file()?;
-        fs::remove_file(path)?;
+        let file = tempfile::tempfile()?;
         steps.iter().try_fold(SpoolWriter(BufWriter::new(file)), SpoolWriter::with)
     }
 
