@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use procfs_core::{FromRead as _, process::Stat};
 use rustix::process::{Pid, Signal};
 
 /// The signals 1 to 31 without SIGKILL and SIGSTOP.
@@ -15,7 +16,7 @@ pub(in crate::cli) struct Process {
     pub(in crate::cli) pid: Pid,
     pub(in crate::cli) parent: Option<Pid>,
     /// Name of the program, which the system cuts after 15 bytes.
-    pub(in crate::cli) name: Vec<u8>,
+    pub(in crate::cli) name: String,
     /// True if only its exit code is left.
     pub(in crate::cli) has_ended: bool,
 }
@@ -24,12 +25,8 @@ pub(in crate::cli) struct Process {
 pub(in crate::cli) fn all() -> io::Result<Vec<Process>> {
     let processes = fs::read_dir("/proc")?.flatten().filter_map(|entry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-        let stat = fs::read(entry.path().join("stat")).ok()?;
-        // The name is in parentheses, and may contain any character. The state and the parent follow.
-        let (open, close) = (memchr::memchr(b'(', &stat)?, memchr::memrchr(b')', &stat)?);
-        let mut fields = str::from_utf8(&stat[close + 1..]).ok()?.split_whitespace();
-        let (has_ended, parent) = (fields.next()? == "Z", Pid::from_raw(fields.next()?.parse().ok()?));
-        Some(Process { pid, parent, name: stat.get(open + 1..close)?.to_vec(), has_ended })
+        let stat = Stat::from_file(entry.path().join("stat")).ok()?;
+        Some(Process { pid, parent: Pid::from_raw(stat.ppid), name: stat.comm, has_ended: stat.state == 'Z' })
     });
     Ok(processes.collect())
 }
@@ -112,6 +109,22 @@ mod tests {
         child.wait().unwrap();
         assert!(is_ready, "{program:?}");
         looks
+    }
+
+    #[test]
+    fn lists_a_process_with_parentheses_in_its_name_and_a_cut_character() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join("a) Z 1 (bcdefgé");
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+        let mut command = Command::new(program);
+        let mut child =
+            command.args(["-c", "echo; read _"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        let listed = all().unwrap().into_iter().find(|process| process.pid == Pid::from_child(&child));
+        // Closes the input, which ends the shell.
+        child.wait().unwrap();
+        let Process { parent, name, has_ended, .. } = listed.unwrap();
+        assert_eq!((parent, &*name, has_ended), (Some(rustix::process::getpid()), "a) Z 1 (bcdefg\u{fffd}", false));
     }
 
     #[test]

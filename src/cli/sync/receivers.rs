@@ -21,10 +21,11 @@ const OPTIONS_WITH_CODE: [&str; 3] = ["-c", "-e", "--eval"];
 /// with workers, such as nginx, expects a signal only in their parent.
 pub(super) fn find(name: &OsStr) -> io::Result<Vec<Pid>> {
     let name = name.as_bytes();
+    let cut_name = String::from_utf8_lossy(&name[..name.len().min(PROCESS_NAME_BYTES_MAX)]);
     let is_name = |path: &[u8]| path == name || file_name(path) == name;
     let is_named = |process: &Process| {
         let arguments = table::arguments(process.pid);
-        process.name == name[..name.len().min(PROCESS_NAME_BYTES_MAX)]
+        process.name == cut_name
             || arguments.first().is_some_and(|program| is_name(program))
             || script(&arguments).is_some_and(is_name)
     };
