@@ -191,17 +191,18 @@ fn responses(
     responses
 }
 
+/// Returns false for the errors of gRPC's health service, of the plain API, which has its own form, and of peers.
+pub(super) fn reaches_json_clients(error: &ApiError) -> bool {
+    use ApiError::{Forbidden, MemberRemoved, NotANumber, Overflow, Replaced, UnknownService};
+    !matches!(error, UnknownService | Forbidden(_) | NotANumber(_) | Overflow(_) | Replaced | MemberRemoved)
+}
+
 /// Returns all errors by HTTP status. Errors with a variable text have a realistic example.
 fn errors() -> BTreeMap<u16, Vec<ApiError>> {
     let mut errors: BTreeMap<u16, Vec<ApiError>> = BTreeMap::new();
     for (error, ..) in reply::tests::table() {
         let error = match error {
-            // Only gRPC's health service returns this error.
-            ApiError::UnknownService => continue,
-            // Only the plain API returns these errors, in its own form.
-            ApiError::Forbidden(_) | ApiError::NotANumber(_) | ApiError::Overflow(_) | ApiError::Replaced => continue,
-            // Only other members get this error.
-            ApiError::MemberRemoved => continue,
+            _ if !reaches_json_clients(&error) => continue,
             ApiError::NotServed(_) => {
                 ApiError::NotServed("only clients on the machine of this member are served".into())
             }

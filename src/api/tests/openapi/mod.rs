@@ -20,7 +20,7 @@ use self::{
 };
 use crate::{
     api::{codec::reply, operator::OPENAPI_DOCUMENT as DOCUMENT},
-    error::{ApiError, Code},
+    error::Code,
 };
 
 fn document() -> Value {
@@ -97,8 +97,7 @@ fn documents_every_field_enum_and_error() {
         assert!(code.contains(&format!("- {} {}: status {}", known.number(), known.name(), known.http_status())));
     }
     let responses = document()["components"]["responses"].to_string();
-    // Only gRPC's health service returns this error.
-    let errors = reply::tests::table().into_iter().filter(|(error, ..)| *error != ApiError::UnknownService);
+    let errors = reply::tests::table().into_iter().filter(|(error, ..)| document::reaches_json_clients(error));
     for (error, _, _, message) in errors {
         // For errors with a variable text, the document contains another example.
         let fixed =
