@@ -1,4 +1,6 @@
 //! Reports the state of the process to systemd, for units with `Type=notify`.
+//!
+//! The crate `sd-notify` reaches no socket in the abstract namespace, and waits without a limit.
 
 use std::{
     env,

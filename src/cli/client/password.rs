@@ -1,4 +1,6 @@
 //! Reads a password from the terminal without showing it, or from standard input.
+//!
+//! The crate `rpassword` prompts before it turns the echo off, which shows a password that a script sends at once.
 
 use std::io::{self, BufRead, IsTerminal as _};
 
