@@ -14,7 +14,7 @@ use thiserror::Error;
 pub use self::settings::Settings;
 pub(crate) use self::{
     exposure::{Visitor, is_loopback},
-    settings::{BackupConfig, FollowConfig, IntegrityConfig, OidcConfig, RootPassword, TraceOptions},
+    settings::{BackupConfig, FollowConfig, IntegrityConfig, OidcConfig, RootPassword, TracingConfig},
     tls_policy::TlsPolicy,
 };
 
@@ -202,19 +202,6 @@ pub(crate) struct SlowRequestLog {
     pub(crate) slow: Duration,
     /// True if the log line includes the beginning of the key.
     pub(crate) key_prefixes: bool,
-}
-
-/// Export of traces, by OTLP over HTTP.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TracingConfig {
-    /// URL at which the collector accepts traces, with its path.
-    pub(crate) endpoint: String,
-    /// PEM file with the authorities of the collector's certificate, for https. `None` for those of the system.
-    pub(crate) trusted_ca: Option<PathBuf>,
-    /// Service name of this member in the traces.
-    pub(crate) service_name: String,
-    /// Sampling rate of requests that are not part of a client's trace, in requests per million.
-    pub(crate) samples_per_million: u32,
 }
 
 impl Default for Transport {

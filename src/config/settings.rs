@@ -2,11 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use hyper::HeaderMap;
-
-use super::{
-    AuthTokens, AutoCompaction, InitialCluster, ListenUrl, PeerConfig, SlowRequestLog, TracingConfig, Transport,
-};
+use super::{AuthTokens, AutoCompaction, InitialCluster, ListenUrl, PeerConfig, SlowRequestLog, Transport};
 
 /// All settings of a member. [`Settings::from_flags`] creates them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,7 +101,6 @@ pub struct Settings {
     pub(crate) backup: Option<BackupConfig>,
     pub(crate) follow: Option<FollowConfig>,
     pub(crate) oidc: Option<OidcConfig>,
-    pub(crate) trace_options: TraceOptions,
     /// Time for which this member must run a new release before the feature level rises.
     pub(crate) upgrade_hold: Duration,
     /// The password with which the member enables authentication before it serves clients.
@@ -192,51 +187,52 @@ impl OidcConfig {
     }
 }
 
-/// The settings of traces that only the variables of OpenTelemetry set.
+/// Export of traces, by OTLP over HTTP. The SDK reads the variables for headers, batches and span limits itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TraceOptions {
+pub(crate) struct TracingConfig {
+    /// URL at which the collector accepts traces, with its path.
+    pub(crate) endpoint: String,
+    /// URL from a variable, which requests use in place of `endpoint`. Its query can contain a secret.
+    pub(crate) secret_endpoint: Option<String>,
+    /// PEM file with the authorities of the collector's certificate, for https. `None` for those of the system.
+    pub(crate) trusted_ca: Option<PathBuf>,
+    /// Files with the client certificate and its key.
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
     /// True if the member runs without traces when it cannot set them up.
     pub(crate) is_optional: bool,
     /// True if an unusable CA file only turns traces off, because a variable of OpenTelemetry names it.
     pub(crate) is_ca_optional: bool,
-    /// Complete URL that replaces the configured one. Its query can contain a secret.
-    pub(crate) endpoint: Option<String>,
-    /// Files with the client certificate and its key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
-    pub(crate) headers: HeaderMap,
     pub(crate) compresses: bool,
     /// Longest time for one request to the collector.
     pub(crate) timeout: Duration,
+    /// Service name of this member in the traces.
+    pub(crate) service_name: String,
     /// Further attributes of the member.
     pub(crate) resource: Vec<(String, String)>,
+    /// Sampling rate of requests that are not part of a client's trace, in requests per million.
+    pub(crate) samples_per_million: u32,
     /// True if a call joins the trace in its header `traceparent`.
     pub(crate) joins_traces: bool,
     /// True if `traceparent` decides whether a call is sampled.
     pub(crate) is_parent_based: bool,
-    /// Maximum number of spans that wait for the collector. Above it, new spans are dropped.
-    pub(crate) queue_spans_max: usize,
-    /// Maximum number of spans in one request to the collector.
-    pub(crate) batch_spans_max: usize,
-    /// Longest time that a span waits until its batch is sent.
-    pub(crate) batch_delay_max: Duration,
 }
 
-impl Default for TraceOptions {
-    fn default() -> TraceOptions {
-        TraceOptions {
+impl Default for TracingConfig {
+    fn default() -> TracingConfig {
+        TracingConfig {
+            endpoint: String::new(),
+            secret_endpoint: None,
+            trusted_ca: None,
+            identity: None,
             is_optional: false,
             is_ca_optional: false,
-            endpoint: None,
-            headers: HeaderMap::new(),
-            identity: None,
             compresses: false,
             timeout: Duration::from_secs(10),
+            service_name: String::new(),
             resource: Vec::new(),
+            samples_per_million: 0,
             joins_traces: true,
             is_parent_based: true,
-            queue_spans_max: 2048,
-            batch_spans_max: 512,
-            batch_delay_max: Duration::from_secs(5),
         }
     }
 }

@@ -52,9 +52,12 @@ def test_endpoints(start, collector, general, traces, own, path):
 @pytest.mark.parametrize(
     ("option", "general", "traces", "expected"),
     [
-        ("HEADERS", "Authorization=Basic%20c2VjcmV0==", "", {"authorization": "Basic c2VjcmV0=="}),
+        ("HEADERS", "Authorization=Basic%20c2VjcmV0==", None, {"authorization": "Basic c2VjcmV0=="}),
         ("HEADERS", "", "x-b=c2VjcmV0, x-a = 1%2C2+%2541", {"x-a": "1,2+%41"}),
         ("HEADERS", "x-a=general,x-b=general", "x-a=traces", {"x-a": "traces", "x-b": None}),
+        ("HEADERS", "x-a=general", "", {"x-a": None}),
+        ("HEADERS", "c2VjcmV0,bad name=c2VjcmV0,x-a=1", None, {"x-a": "1"}),
+        ("HEADERS", "x-a=c2VjcmV0%0D%0Ax-b: 1", None, {"x-a": None, "x-b": None}),
         ("COMPRESSION", "", "", {"content-encoding": None}),
         ("COMPRESSION", "GZip", "", {"content-encoding": "gzip"}),
         ("COMPRESSION", "none", "gzip", {"content-encoding": "gzip"}),
@@ -64,7 +67,7 @@ def test_endpoints(start, collector, general, traces, own, path):
     ],
 )
 def test_the_headers_of_an_export(traced, collector, option, general, traces, expected):
-    member = put_and_stop(traced({GENERAL + option: general, TRACES + option: traces}))
+    member = put_and_stop(traced({GENERAL + option: general} | ({} if traces is None else {TRACES + option: traces})))
     assert {name: collector.exports[0].headers.get(name) for name in expected} == expected
     assert len(collector.calls()) == 1
     assert warnings(member, r"OTEL_\w+") == []
@@ -180,8 +183,8 @@ def test_no_value_stops_a_member(traced, value):
     put_and_stop(traced(dict.fromkeys(ALL_BUT_ENDPOINTS, value)))
 
 
-@pytest.mark.parametrize("number", [2**31 - 1, 2**40, 2**63 - 1, 2**64 - 1])
-def test_huge_numbers_lose_no_span(traced, collector, number):
+@pytest.mark.parametrize("number", [2**31 - 1, 2**40, 2**63 - 1, 2**64 - 1, -5, "5s"])
+def test_huge_and_invalid_numbers_lose_no_span(traced, collector, number):
     put_and_stop(traced(dict.fromkeys(NUMBERS, str(number))))
     assert len(collector.calls()) == 1
 
@@ -189,16 +192,11 @@ def test_huge_numbers_lose_no_span(traced, collector, number):
 @pytest.mark.parametrize(
     "variables",
     [
-        dict.fromkeys([*BATCH_NUMBERS, f"{GENERAL}TIMEOUT"], "5s"),
-        dict.fromkeys([*BATCH_NUMBERS, f"{TRACES}TIMEOUT"], "-5"),
-        {"OTEL_BSP_MAX_QUEUE_SIZE": "0", "OTEL_BSP_MAX_EXPORT_BATCH_SIZE": "0"},
-        {f"{GENERAL}PROTOCOL": "grpc", f"{GENERAL}COMPRESSION": "brotli", f"{GENERAL}HEADERS": "secret"},
-        {
-            f"{TRACES}PROTOCOL": "http/json",
-            f"{TRACES}COMPRESSION": "zstd",
-            f"{TRACES}HEADERS": "x-a=secret%0D%0Ax-b: 1",
-        },
-        {f"{GENERAL}HEADERS": "bad name=secret", "OTEL_RESOURCE_ATTRIBUTES": "zone", "OTEL_TRACES_SAMPLER": "xray"},
+        dict.fromkeys(["OTEL_BSP_EXPORT_TIMEOUT", f"{GENERAL}TIMEOUT"], "5s"),
+        dict.fromkeys(["OTEL_BSP_EXPORT_TIMEOUT", f"{TRACES}TIMEOUT"], "-5"),
+        {f"{GENERAL}PROTOCOL": "grpc", f"{GENERAL}COMPRESSION": "brotli"},
+        {f"{TRACES}PROTOCOL": "http/json", f"{TRACES}COMPRESSION": "zstd"},
+        {"OTEL_RESOURCE_ATTRIBUTES": "zone", "OTEL_TRACES_SAMPLER": "xray"},
         {"OTEL_PROPAGATORS": "garbage", "OTEL_RESOURCE_ATTRIBUTES": "zone=%FF"},
     ],
 )
@@ -206,7 +204,6 @@ def test_an_invalid_value_is_ignored_with_a_warning(traced, collector, variables
     member = put_and_stop(traced(variables))
     assert [variable for variable in variables if not warnings(member, variable)] == []
     assert len(collector.calls()) == 1
-    assert "secret" not in member.log_text()
 
 
 @pytest.mark.parametrize("prefix", [GENERAL, TRACES])

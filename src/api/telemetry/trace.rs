@@ -7,7 +7,10 @@
 
 mod export;
 
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    env,
+    time::{Duration, Instant, SystemTime},
+};
 
 use hyper::HeaderMap;
 use opentelemetry::{
@@ -20,7 +23,7 @@ use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig as _, WithHttp
 use opentelemetry_sdk::{
     Resource,
     propagation::TraceContextPropagator,
-    trace::{BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider},
+    trace::{BatchConfig, BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider},
 };
 use thiserror::Error;
 
@@ -28,7 +31,7 @@ use self::export::Collector;
 use super::meter::OTHER_METHOD;
 use crate::{
     client::tls::ClientTls,
-    config::{Settings, TraceOptions, TracingConfig},
+    config::{Settings, TracingConfig},
     member::spawn_blocking,
 };
 
@@ -36,6 +39,10 @@ use crate::{
 const STOP_MAX: Duration = Duration::from_secs(3);
 /// Denominator of the configured sampling rate.
 const SAMPLES_OF: f64 = 1_000_000.0;
+/// Limit of the queue, which the SDK allocates at the start.
+const QUEUE_SPANS_MAX: usize = 65_536;
+/// Shortest delay between batches. Without a delay, the SDK's thread would busy-loop.
+const BATCH_DELAY_MIN: Duration = Duration::from_millis(10);
 
 /// An error in the configuration of tracing.
 #[derive(Debug, Error)]
@@ -61,13 +68,13 @@ impl Tracing {
     /// Creates the exporter of a member, if its settings have one that works.
     pub(crate) fn of_member(settings: &Settings, member_id: u64) -> Result<Option<Tracing>, TracingError> {
         let Some(config) = &settings.tracing else { return Ok(None) };
-        if let Some(ca) = config.trusted_ca.as_ref().filter(|_| !settings.trace_options.is_ca_optional) {
+        if let Some(ca) = config.trusted_ca.as_ref().filter(|_| !config.is_ca_optional) {
             // The operator's own mistake stops the start, even if the platform has named the collector.
             let failed = |what| TracingError { endpoint: config.endpoint.clone(), what };
             ClientTls::load(ca, None).map_err(|error| failed(error.to_string()))?;
         }
-        match Tracing::start(config, &settings.trace_options, member_id) {
-            Err(error) if settings.trace_options.is_optional => {
+        match Tracing::start(config, member_id) {
+            Err(error) if config.is_optional => {
                 tracing::warn!(%error, "failed to apply the OTEL_ variables, running without traces");
                 Ok(None)
             }
@@ -79,37 +86,28 @@ impl Tracing {
     ///
     /// # Errors
     /// Returns an error if the endpoint is not a URL, or if the certificates cannot be read.
-    pub(in crate::api) fn start(
-        config: &TracingConfig,
-        options: &TraceOptions,
-        member_id: u64,
-    ) -> Result<Tracing, TracingError> {
-        let endpoint = options.endpoint.as_ref().unwrap_or(&config.endpoint);
+    pub(in crate::api) fn start(config: &TracingConfig, member_id: u64) -> Result<Tracing, TracingError> {
+        let endpoint = config.secret_endpoint.as_ref().unwrap_or(&config.endpoint);
         let failed = |what: String| TracingError { endpoint: config.endpoint.clone(), what };
-        let collector = Collector::new(config, options).map_err(|error| failed(error.to_string()))?;
+        let collector = Collector::new(config).map_err(|error| failed(error.to_string()))?;
         let exporter = SpanExporter::builder()
             .with_http()
             .with_http_client(collector)
             .with_endpoint(endpoint)
             .with_protocol(Protocol::HttpBinary)
-            .with_timeout(options.timeout)
+            .with_timeout(config.timeout)
             .build()
             .map_err(|error| failed(error.to_string()))?;
-        let batches = BatchConfigBuilder::default()
-            .with_max_queue_size(options.queue_spans_max)
-            .with_max_export_batch_size(options.batch_spans_max)
-            .with_scheduled_delay(options.batch_delay_max)
-            .build();
         let by_share = Sampler::TraceIdRatioBased(f64::from(config.samples_per_million) / SAMPLES_OF);
         let resource = Resource::builder_empty()
-            .with_attributes(options.resource.iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone())))
+            .with_attributes(config.resource.iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone())))
             .with_service_name(config.service_name.clone())
             .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
             .with_attribute(KeyValue::new("service.instance.id", format!("{member_id:x}")))
             .build();
         let provider = SdkTracerProvider::builder()
-            .with_span_processor(BatchSpanProcessor::builder(exporter).with_batch_config(batches).build())
-            .with_sampler(if options.is_parent_based { Sampler::ParentBased(Box::new(by_share)) } else { by_share })
+            .with_span_processor(BatchSpanProcessor::builder(exporter).with_batch_config(batch_config()).build())
+            .with_sampler(if config.is_parent_based { Sampler::ParentBased(Box::new(by_share)) } else { by_share })
             .with_resource(resource)
             .build();
         Ok(Tracing {
@@ -117,8 +115,8 @@ impl Tracing {
             provider,
             propagator: TraceContextPropagator::new(),
             samples_new_traces: config.samples_per_million > 0,
-            joins_traces: options.joins_traces,
-            is_parent_based: options.is_parent_based,
+            joins_traces: config.joins_traces,
+            is_parent_based: config.is_parent_based,
         })
     }
 
@@ -144,6 +142,19 @@ impl Tracing {
             tracing::warn!(%error, "failed to send the last traces to the collector");
         }
     }
+}
+
+/// Returns the SDK's reading of `OTEL_BSP_*`, without the values that would harm the member.
+fn batch_config() -> BatchConfig {
+    let number = |name| env::var(name).ok()?.parse::<usize>().ok();
+    let mut config = BatchConfigBuilder::default();
+    if let Some(spans) = number("OTEL_BSP_MAX_QUEUE_SIZE") {
+        config = config.with_max_queue_size(spans.min(QUEUE_SPANS_MAX));
+    }
+    if let Some(millis) = number("OTEL_BSP_SCHEDULE_DELAY") {
+        config = config.with_scheduled_delay(Duration::from_millis(millis as u64).max(BATCH_DELAY_MIN));
+    }
+    config.build()
 }
 
 /// The trace that a call belongs to.

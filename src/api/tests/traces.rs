@@ -68,8 +68,9 @@ async fn member(collector: SocketAddr, samples_per_million: u32) -> Member {
 }
 
 async fn member_of(endpoint: String, trusted_ca: Option<PathBuf>, samples_per_million: u32) -> Member {
-    let config = TracingConfig { endpoint, trusted_ca, service_name: "kv".into(), samples_per_million };
-    let tracing = Tracing::start(&config, &Default::default(), 11).unwrap();
+    let config =
+        TracingConfig { endpoint, trusted_ca, service_name: "kv".into(), samples_per_million, ..Default::default() };
+    let tracing = Tracing::start(&config, 11).unwrap();
     Member::with(MemberOptions { tracing: Some(tracing), ..Default::default() }).await
 }
 

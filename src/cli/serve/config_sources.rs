@@ -7,16 +7,15 @@
 mod assignment;
 mod command_line;
 mod data_dir;
+mod entries;
 mod environment;
 mod file;
 mod merger;
 mod names;
 mod otel_variables;
-mod printed;
 #[cfg(test)]
 mod tests;
 mod values;
-mod yaml;
 
 use std::{
     ffi::OsString,
@@ -27,15 +26,12 @@ use std::{
 use clap::{Arg, ArgMatches, Command};
 use thiserror::Error;
 
+pub(in crate::cli) use self::names::find_flag;
 use self::{
     assignment::Assignment,
     environment::{ETCD_PREFIX, VARIABLE_PREFIX, Variables},
     merger::Merger,
     names::{long_name, settings_flags},
-};
-pub(in crate::cli) use self::{
-    names::find_flag,
-    printed::{NOT_SET, TABLE_HEAD},
 };
 use super::{
     as_etcd::is_named_etcd,
@@ -43,11 +39,11 @@ use super::{
     settings::{self, FlagError},
 };
 use crate::{
-    config::{Settings, TraceOptions},
+    config::{Settings, TracingConfig},
     server::has_data,
 };
 
-const CONFIG_FILE: &str = "config-file";
+pub(in crate::cli) const CONFIG_FILE: &str = "config-file";
 
 /// Source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,7 +104,8 @@ pub(in crate::cli) struct MergedFlags {
     pub(super) first_start_errors: Vec<String>,
     /// True if the program was started under the name `etcd`.
     pub(in crate::cli) is_named_etcd: bool,
-    trace_options: TraceOptions,
+    /// The settings of traces that have no flag.
+    tracing: TracingConfig,
 }
 
 impl MergedFlags {
@@ -126,7 +123,7 @@ impl MergedFlags {
         settings::check_access(flags, &settings).map_err(|error| self.error_text(&error))?;
         settings.is_connections_max_given =
             self.settings.iter().any(|setting| setting.name == "max-connections" && setting.origin != Origin::Default);
-        settings.trace_options = self.trace_options.clone();
+        settings.tracing = settings.tracing.map(|of_flags| otel_variables::complete(of_flags, &self.tracing));
         Ok(settings)
     }
 
@@ -175,7 +172,7 @@ pub(in crate::cli) fn read(
         merger.add(source);
     }
     merger.report_overridden(&of_etcd);
-    let trace_options = otel_variables::read(&mut merger, command, &variables);
+    let tracing = otel_variables::read(&mut merger, command, &variables);
     let is_named_etcd = is_named_etcd(&args);
     in_file.map_or(Ok(()), |file| merger.compare_with_file(&file, is_named_etcd)).map_err(SourcesError::Value)?;
     merger.choose_data_dir(command, is_named_etcd).map_err(SourcesError::Value)?;
@@ -195,7 +192,7 @@ pub(in crate::cli) fn read(
         }
     };
     let settings = settings_flags(command).map(setting).collect();
-    Ok(MergedFlags { matches, settings, warnings: merger.warnings, first_start_errors, is_named_etcd, trace_options })
+    Ok(MergedFlags { matches, settings, warnings: merger.warnings, first_start_errors, is_named_etcd, tracing })
 }
 
 /// Returns the subcommand that the first words of the command line select, and the number of these words.

@@ -16,7 +16,7 @@ use thiserror::Error;
 
 use crate::config::{
     AUTH_TOKEN_TTL_DEFAULT, AutoCompaction, IntegrityConfig, ListenAddress, ListenUrl, QUOTA_DEFAULT_BYTES,
-    RootPassword, Settings, SlowRequestLog, TraceOptions,
+    RootPassword, Settings, SlowRequestLog,
 };
 
 use super::{
@@ -131,7 +131,6 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         backup: backup::backup(&flags.backup)?,
         follow: follow::follow(&flags.follow)?,
         oidc: oidc::oidc(&flags.oidc)?,
-        trace_options: TraceOptions::default(),
         repairing_from: None,
         upgrade_hold: flags.upgrade_hold,
         root_password: root_password(flags)?,

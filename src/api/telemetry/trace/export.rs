@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use hyper::{
-    HeaderMap, Request, Response,
+    Request, Response,
     header::{CONTENT_ENCODING, HeaderValue},
 };
 use opentelemetry_http::{HttpClient, HttpError};
@@ -21,7 +21,7 @@ use crate::{
         tls::{Authorities, ClientTls},
         with_causes,
     },
-    config::{TraceOptions, TracingConfig},
+    config::TracingConfig,
 };
 
 /// An HTTP client for a collector. The library limits a response to 4 MiB.
@@ -29,7 +29,6 @@ use crate::{
 pub(super) struct Collector {
     client: reqwest::Client,
     runtime: Handle,
-    headers: HeaderMap,
     compresses: bool,
     /// True if the last request succeeded. Only changes are logged, so a missing collector does not cause a log line
     /// for each batch.
@@ -38,8 +37,8 @@ pub(super) struct Collector {
 
 impl Collector {
     /// Creates a client. Must be called within a tokio runtime.
-    pub(super) fn new(config: &TracingConfig, options: &TraceOptions) -> Result<Collector, HttpError> {
-        let identity = options.identity.as_ref().map(|(cert, key)| (&**cert, &**key));
+    pub(super) fn new(config: &TracingConfig) -> Result<Collector, HttpError> {
+        let identity = config.identity.as_ref().map(|(cert, key)| (&**cert, &**key));
         let tls = match &config.trusted_ca {
             _ if config.endpoint.starts_with("http://") => ClientTls::trusting(Some(Authorities::default())),
             Some(ca) => ClientTls::load(ca, identity),
@@ -47,9 +46,13 @@ impl Collector {
         }?;
         // A batch is not repeated, so it must not meet an idle connection that the collector is closing.
         let builder = tls.http_client().pool_max_idle_per_host(0);
-        let client = builder.no_proxy().redirect(Policy::none()).timeout(options.timeout).build()?;
-        let (headers, compresses) = (options.headers.clone(), options.compresses);
-        Ok(Collector { client, runtime: Handle::current(), headers, compresses, is_healthy: AtomicBool::new(true) })
+        let client = builder.no_proxy().redirect(Policy::none()).timeout(config.timeout).build()?;
+        Ok(Collector {
+            client,
+            runtime: Handle::current(),
+            compresses: config.compresses,
+            is_healthy: AtomicBool::new(true),
+        })
     }
 
     fn log_changes(&self, outcome: &Result<Response<Bytes>, HttpError>) {
@@ -75,7 +78,6 @@ fn without_url(error: HttpError) -> HttpError {
 #[async_trait::async_trait]
 impl HttpClient for Collector {
     async fn send_bytes(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        request.headers_mut().extend(self.headers.clone());
         // The library's own compression would add a second implementation of gzip to the program.
         if self.compresses {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());

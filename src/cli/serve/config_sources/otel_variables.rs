@@ -1,21 +1,21 @@
 //! Reads the variables of OpenTelemetry's specification.
 //!
 //! Platforms set them for all programs. They therefore rank below every other source, and an unusable value causes a
-//! warning instead of an error. The library reads the variables for the limits of a span itself.
+//! warning instead of an error.
+//!
+//! The SDK reads the variables for headers, batches and span limits itself. It lacks most of the others. It also does not
+//! decode attributes, traces every request if it does not know a sampler, and repeats an invalid URL with its password.
 
 use std::{ops::RangeInclusive, str::FromStr, time::Duration};
 
 use clap::Command;
-use hyper::{
-    Uri,
-    header::{HeaderName, HeaderValue},
-};
+use hyper::Uri;
 use percent_encoding::percent_decode_str;
 
 use super::{Assignment, Merger, Origin, Variables, names::find_target};
 use crate::{
     cli::serve::settings::tracing::{SAMPLING_RATE_MAX, endpoint},
-    config::TraceOptions,
+    config::TracingConfig,
 };
 
 const ENABLE: &str = "enable-distributed-tracing";
@@ -31,8 +31,6 @@ const SAMPLERS: [&str; 6] = [
     "parentbased_always_off",
     "parentbased_traceidratio",
 ];
-/// The library allocates its whole queue at the start.
-const SPANS: RangeInclusive<usize> = 1..=65_536;
 const BATCH_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const MILLIS: RangeInclusive<u64> = 0..=i32::MAX as u64;
 
@@ -55,24 +53,29 @@ impl Variable {
     }
 }
 
-/// Sets each unset tracing flag from its variable. Returns the options that have no flag.
-pub(super) fn read<'a>(merger: &mut Merger<'a>, command: &'a Command, variables: &Variables) -> TraceOptions {
-    let mut reader = Reader { merger, command, variables, options: TraceOptions::default() };
+/// Sets each unset tracing flag from its variable. Returns the settings that have no flag.
+pub(super) fn read<'a>(merger: &mut Merger<'a>, command: &'a Command, variables: &Variables) -> TracingConfig {
+    let mut reader = Reader { merger, command, variables, config: TracingConfig::default() };
     if reader.read_destination() {
         reader.read_connection();
         reader.read_requests();
         reader.read_resource();
         reader.read_sampling();
-        reader.read_batches();
     }
-    reader.options
+    reader.config
+}
+
+/// Adds the result of [`read`] to the settings of the flags.
+pub(super) fn complete(of_flags: TracingConfig, of_variables: &TracingConfig) -> TracingConfig {
+    let TracingConfig { endpoint, trusted_ca, service_name, samples_per_million, .. } = of_flags;
+    TracingConfig { endpoint, trusted_ca, service_name, samples_per_million, ..of_variables.clone() }
 }
 
 struct Reader<'r, 'a> {
     merger: &'r mut Merger<'a>,
     command: &'a Command,
     variables: &'r Variables,
-    options: TraceOptions,
+    config: TracingConfig,
 }
 
 impl Reader<'_, '_> {
@@ -93,7 +96,7 @@ impl Reader<'_, '_> {
             self.ignore(&switch, "revgate's own settings turn traces on");
         }
         let Some(address) = address else { return true };
-        self.options.is_optional = true;
+        self.config.is_optional = true;
         // The URL for traces is complete. The one for all signals gets a path.
         let is_complete = address.name.contains("TRACES") && address.value.contains("://");
         let url = match is_complete {
@@ -105,7 +108,7 @@ impl Reader<'_, '_> {
             self.set(ENABLE, &address, "false");
             return false;
         };
-        self.options.endpoint = Some(url);
+        self.config.secret_endpoint = Some(url);
         true
     }
 
@@ -122,13 +125,13 @@ impl Reader<'_, '_> {
 
     fn read_connection(&mut self) {
         if let Some(ca) = self.of_exporter("CERTIFICATE") {
-            self.options.is_ca_optional = self.set(CA_FILE, &ca, &ca.value);
-            self.options.is_optional |= self.options.is_ca_optional;
+            self.config.is_ca_optional = self.set(CA_FILE, &ca, &ca.value);
+            self.config.is_optional |= self.config.is_ca_optional;
         }
         match (self.of_exporter("CLIENT_CERTIFICATE"), self.of_exporter("CLIENT_KEY")) {
             (Some(cert), Some(key)) => {
-                self.options.identity = Some((cert.value.into(), key.value.into()));
-                self.options.is_optional = true;
+                self.config.identity = Some((cert.value.into(), key.value.into()));
+                self.config.is_optional = true;
             }
             (Some(one), None) | (None, Some(one)) => self.ignore(&one, "set both a client certificate and its key"),
             (None, None) => {}
@@ -140,23 +143,16 @@ impl Reader<'_, '_> {
             self.words(&protocol, &["http/protobuf"]);
         }
         if let Some(compression) = self.of_exporter("COMPRESSION") {
-            self.options.compresses = self.words(&compression, &["gzip", "none"]) == ["gzip"];
-        }
-        if let Some(variable) = self.of_exporter("HEADERS") {
-            let headers = Vec::from_iter(variable.items().map(parse_header));
-            if headers.contains(&None) {
-                self.merger.warnings.push(format!("{} has an invalid header: expected NAME=VALUE", variable.name));
-            }
-            self.options.headers.extend(headers.into_iter().flatten());
+            self.config.compresses = self.words(&compression, &["gzip", "none"]) == ["gzip"];
         }
         // A batch is one request, so both timeouts limit it. The specification defines 0 as no limit.
         let (of_request, of_batch) = (self.of_exporter("TIMEOUT"), self.get("OTEL_BSP_EXPORT_TIMEOUT"));
-        let default = self.options.timeout;
+        let default = self.config.timeout;
         let mut timeout = |variable, default| match self.number(variable, MILLIS) {
             Some(0) => Duration::from_millis(*MILLIS.end()),
             millis => millis.map_or(default, Duration::from_millis),
         };
-        self.options.timeout = timeout(of_request, default).min(timeout(of_batch, BATCH_TIMEOUT_DEFAULT));
+        self.config.timeout = timeout(of_request, default).min(timeout(of_batch, BATCH_TIMEOUT_DEFAULT));
     }
 
     fn read_resource(&mut self) {
@@ -172,13 +168,13 @@ impl Reader<'_, '_> {
         if let Some((_, name)) = attributes.iter().rfind(|(key, value)| key == "service.name" && !value.is_empty()) {
             self.set(SERVICE_NAME, &variable, name);
         }
-        self.options.resource = attributes;
+        self.config.resource = attributes;
     }
 
     fn read_sampling(&mut self) {
         if let Some(variable) = self.get("OTEL_PROPAGATORS") {
             let propagators = self.words(&variable, &["tracecontext", "baggage", "none"]);
-            self.options.joins_traces = propagators.is_empty() || propagators.contains(&"tracecontext");
+            self.config.joins_traces = propagators.is_empty() || propagators.contains(&"tracecontext");
         }
         let Some(variable) = self.get("OTEL_TRACES_SAMPLER") else { return };
         let [sampler] = self.words(&variable, &SAMPLERS)[..] else { return };
@@ -189,20 +185,7 @@ impl Reader<'_, '_> {
         };
         let rate = (share * f64::from(SAMPLING_RATE_MAX)).round() as u32;
         if self.set("distributed-tracing-sampling-rate", &variable, &rate.to_string()) {
-            self.options.is_parent_based = sampler.starts_with("parentbased_");
-        }
-    }
-
-    fn read_batches(&mut self) {
-        if let Some(spans) = self.number(self.get("OTEL_BSP_MAX_QUEUE_SIZE"), SPANS) {
-            self.options.queue_spans_max = spans;
-        }
-        if let Some(spans) = self.number(self.get("OTEL_BSP_MAX_EXPORT_BATCH_SIZE"), SPANS) {
-            self.options.batch_spans_max = spans;
-        }
-        if let Some(millis) = self.number(self.get("OTEL_BSP_SCHEDULE_DELAY"), MILLIS) {
-            // Without a delay, the export thread would busy-loop.
-            self.options.batch_delay_max = Duration::from_millis(millis.max(10));
+            self.config.is_parent_based = sampler.starts_with("parentbased_");
         }
     }
 
@@ -264,12 +247,4 @@ fn parse_pair(pair: &str) -> Option<(String, String)> {
     let decoded = |text: &str| percent_decode_str(text.trim()).decode_utf8().ok().map(String::from);
     let (key, value) = pair.split_once('=').filter(|(key, _)| !key.trim().is_empty())?;
     decoded(key).zip(decoded(value))
-}
-
-fn parse_header(pair: &str) -> Option<(HeaderName, HeaderValue)> {
-    let (name, value) = parse_pair(pair)?;
-    let mut value = HeaderValue::try_from(value).ok()?;
-    // Most headers are credentials.
-    value.set_sensitive(true);
-    Some((name.parse().ok()?, value))
 }

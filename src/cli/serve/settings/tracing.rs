@@ -32,6 +32,7 @@ pub(super) fn tracing(flags: &ServeFlags) -> Result<Option<TracingConfig>, FlagE
         trusted_ca: flags.distributed_tracing_trusted_ca_file.clone(),
         service_name: flags.distributed_tracing_service_name.clone(),
         samples_per_million: samples,
+        ..TracingConfig::default()
     }))
 }
 
