@@ -152,7 +152,7 @@ impl ClientTls {
     }
 
     /// Selects the protocols inside TLS, in order of preference.
-    pub(crate) fn offering(self, protocols: &[&str]) -> ClientTls {
+    fn offering(self, protocols: &[&str]) -> ClientTls {
         let mut config = ClientConfig::clone(self.connector.config());
         config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         ClientTls { connector: TlsConnector::from(Arc::new(config)), ..self }

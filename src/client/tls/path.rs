@@ -9,7 +9,7 @@ use std::{cell::OnceCell, time::Duration};
 use tokio_rustls::rustls::{
     CertificateError, DistinguishedName,
     crypto::WebPkiSupportedAlgorithms,
-    pki_types::{CertificateDer, UnixTime, pem::PemObject as _},
+    pki_types::{CertificateDer, UnixTime},
 };
 use x509_parser::{
     asn1_rs::{Oid, oid},
@@ -54,11 +54,6 @@ impl Authorities {
         self.subjects.push(parsed.subject().as_raw().to_vec().into());
         self.certificates.push(der);
         true
-    }
-
-    /// Adds the certificates of a PEM text. Returns false if one of them cannot be parsed.
-    pub(crate) fn add_pem(&mut self, text: &str) -> bool {
-        CertificateDer::pem_slice_iter(text.as_bytes()).all(|der| der.is_ok_and(|der| self.add(der)))
     }
 
     /// Adds the readable certificates of the operating system. Returns the first error.

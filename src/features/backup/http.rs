@@ -8,14 +8,18 @@ use std::{
 use http_body_util::{BodyExt as _, Limited};
 use hyper::header::DATE;
 use object_store::{
-    BackoffConfig, ClientOptions, RetryConfig,
+    BackoffConfig, ClientConfigKey as Key, ClientOptions, RetryConfig,
     client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
 };
 use tokio::time::Instant;
 
-use super::{clock::BucketClock, http_options};
+use super::clock::BucketClock;
 use crate::{
-    client::{tls::Authorities, with_causes},
+    client::{
+        tls::{Authorities, ClientTls},
+        with_causes,
+    },
+    features::Failure,
     sync::Mutex,
 };
 
@@ -41,7 +45,7 @@ impl Retries {
     }
 
     /// Returns the time without a byte after which a request is repeated.
-    pub(super) fn silence_max(self) -> Option<Duration> {
+    fn silence_max(self) -> Option<Duration> {
         (self == Retries::Many).then_some(Duration::from_secs(15))
     }
 
@@ -61,10 +65,29 @@ pub(super) struct Connector {
     pub(super) authorities: Authorities,
 }
 
+impl Connector {
+    /// Builds the client. That of the library refuses the self-signed certificates of `openssl req -x509`, and takes no
+    /// other verifier. [`super::bucket::Bucket`] limits the time of each request by its size.
+    fn client(&self, options: &ClientOptions) -> Result<reqwest::Client, Failure> {
+        let mut authorities = self.authorities.clone();
+        authorities.add_system_roots();
+        let mut builder = ClientTls::trusting(Some(authorities))?.http_client();
+        // The library has other values of these two options for the services that issue credentials.
+        let allows_http = options.get_config_value(&Key::AllowHttp).is_some_and(|value| value == "true");
+        if let Some(limit) = options.get_config_value(&Key::ConnectTimeout) {
+            builder = builder.connect_timeout(humantime::parse_duration(&limit)?);
+        }
+        if let Some(limit) = self.retries.silence_max() {
+            builder = builder.read_timeout(limit);
+        }
+        // A program that embeds a member may enable decompression, which would hide the sizes of objects.
+        Ok(builder.no_gzip().no_brotli().no_zstd().no_deflate().https_only(!allows_http).build()?)
+    }
+}
+
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = http_options::client(options, self.authorities.clone());
-        let client = client.map_err(|source| object_store::Error::Generic { store: "S3", source })?;
+        let client = self.client(options).map_err(|source| object_store::Error::Generic { store: "S3", source })?;
         let (client, settings) = (HttpClient::new(client), self.clone());
         let (has_responded, failures, warned_at) = Default::default();
         Ok(HttpClient::new(S3Connection { client, settings, has_responded, failures, warned_at }))
@@ -128,6 +151,27 @@ impl S3Connection {
         if self.settings.retries == Retries::Many && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned_at = Some(Instant::now());
             tracing::warn!(error, "bucket fails, retrying for up to {:?}", Retries::Many.time_max());
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn plain_http_must_be_allowed() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move { drop(listener.accept().await) });
+        let connector =
+            Connector { clock: BucketClock::default(), retries: Retries::Few, authorities: Authorities::default() };
+        for is_allowed in [false, true] {
+            let client = connector.client(&ClientOptions::new().with_allow_http(is_allowed)).unwrap();
+            assert_eq!(client.get(&url).send().await.unwrap_err().is_builder(), !is_allowed);
         }
     }
 }

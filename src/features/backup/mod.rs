@@ -17,7 +17,6 @@ mod clock;
 mod encoding;
 mod error;
 mod http;
-mod http_options;
 mod keys;
 mod location;
 mod log;

@@ -11,7 +11,7 @@ use std::{
 };
 
 use object_store::{
-    ClientOptions, CredentialProvider,
+    CredentialProvider,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, Checksum},
 };
 
@@ -53,16 +53,14 @@ pub(super) fn open(
 
     let endpoint = setting(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"], "endpoint_url");
     let endpoint = endpoint.map(checked_endpoint).transpose()?;
-    // `Bucket` limits the time of each request by its size.
-    let mut options = ClientOptions::new().with_timeout_disabled();
-    options = retries.silence_max().into_iter().fold(options, ClientOptions::with_read_timeout);
     let bundle = setting(&["AWS_CA_BUNDLE"], "ca_bundle").map(|path| pem::authorities(Path::new(path))).transpose();
     let authorities = bundle.map_err(|error| format!("failed to read the CA bundle: {error}"))?.unwrap_or_default();
     let connector = Connector { clock: clock.clone(), retries, authorities };
-    let mut builder =
-        AmazonS3Builder::new().with_client_options(options).with_retry(retries.config()).with_http_connector(connector);
+    let mut builder = AmazonS3Builder::new().with_retry(retries.config()).with_http_connector(connector);
     for name in variables.keys().filter_map(|name| name.to_str()).filter(|name| name.starts_with("AWS_")) {
-        if let (Ok(key), Some(value)) = (name.to_ascii_lowercase().parse(), variable(name)) {
+        if let (Ok(key), Some(value)) = (name.to_ascii_lowercase().parse(), variable(name))
+            && !matches!(key, Key::Client(_))
+        {
             builder = builder.with_config(key, value);
         }
     }
@@ -108,6 +106,9 @@ fn checked_endpoint(text: &str) -> Result<String, String> {
 }
 
 /// Returns the settings of a profile. They are empty if the file lacks the profile.
+///
+/// The crates for INI misread these files: `rust-ini` loses the key after an indented comment, and `configparser` cuts a
+/// secret at `#`.
 fn read_profile(path: &Path, profile: &str) -> Result<Section, String> {
     let text = text::read_file(path, SETTINGS_FILE_BYTES_MAX)
         .map_err(|error| format!("failed to read {}: {error}", path.display()))?;

@@ -81,7 +81,7 @@ pub(super) const TOP_LAYER_IMPORTS: [(&str, &str); 3] = [("main", "cli"), ("main
 pub(super) const ASYNC_LAYER_MIN: u32 = 6;
 
 /// Libraries, and the paths relative to `src` where each may be used. A path that ends in `/` is a whole directory.
-pub(super) const LIBRARIES: [(&str, &[&str]); 24] = [
+pub(super) const LIBRARIES: [(&str, &[&str]); 26] = [
     ("openraft", &["consensus/"]),
     // The panic hook knows only the locks of `sync`. The others cannot import it, or run in no member.
     ("parking_lot", &["sync.rs", "cli/", "clock.rs", "clock/", "metrics/", "disk/sim/"]),
@@ -90,7 +90,7 @@ pub(super) const LIBRARIES: [(&str, &[&str]); 24] = [
     ("tonic_prost", &["api/grpc/", "api/peer/", "features/follow/source/"]),
     ("tokio_tungstenite", &["api/websocket/", "cli/client/socket.rs"]),
     ("object_store", &["features/backup/"]),
-    ("reqwest", &["client/", "features/backup/http_options.rs", "features/oidc/", "api/telemetry/trace/"]),
+    ("reqwest", &["client/", "features/backup/http.rs", "features/oidc/", "api/telemetry/trace/"]),
     ("similar", &["cli/keys/text.rs"]),
     ("age", &["features/backup/"]),
     ("indicatif", &["cli/output/progress.rs"]),
@@ -100,8 +100,10 @@ pub(super) const LIBRARIES: [(&str, &[&str]); 24] = [
     ("tokio_rustls", &["api/net/tls.rs", "api/net/tls/", "client/tls/"]),
     ("x509_parser", &["api/net/tls.rs", "api/net/tls/", "auth/jwt_keys.rs", "client/tls/"]),
     ("x509_validator", &["client/tls/"]),
-    ("saphyr_parser", &["cli/yaml.rs"]),
+    ("granit_parser", &["input/yaml.rs"]),
     ("serde_saphyr", &["kubernetes/yaml.rs"]),
+    ("bytesize", &["input/"]),
+    ("jsonc_parser", &["cli/keys/undo/formats/json.rs"]),
     ("minicbor", &["kubernetes/cbor.rs"]),
     ("opentelemetry", &["api/telemetry/trace.rs", "api/telemetry/trace/"]),
     ("opentelemetry_sdk", &["api/telemetry/trace.rs", "api/telemetry/trace/"]),
