@@ -80,7 +80,8 @@ fn decoded(path: &str) -> Option<String> {
     percent_decoded(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Decodes a part of a URL. Returns `None` if its percent-encoding is malformed.
+/// Decodes a part of a URL. Returns `None` if its percent-encoding is malformed. `percent_encoding` would
+/// accept that, and a separate check makes each request for an encoded key slower.
 pub(crate) fn percent_decoded(path: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(path.len());
     let mut rest = path.as_bytes();

@@ -1,4 +1,6 @@
 //! Requests to members. Each request has its own connection, so a lost connection affects only one request.
+//!
+//! The client uses hyper directly. reqwest costs more for each request, and its URLs resolve `..` in a path.
 
 use std::{
     error::Error,
@@ -18,6 +20,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -34,8 +37,7 @@ use super::{
     messages::{decode, encode},
 };
 use crate::{
-    api::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT, JsonMessage, JsonObject, JsonValue, WARNING_HEADER, connect_tcp},
-    cli::output::write_error,
+    api::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT, JsonMessage, JsonObject, JsonValue, connect_tcp},
     input::text::read_token,
     proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse},
 };
@@ -242,10 +244,6 @@ impl Client {
         headers: Headers<'_>,
     ) -> Result<Response<Incoming>, ClientError> {
         let response = self.send(method, path, body, headers).await?;
-        // A value with control characters is no valid text.
-        if let Some(Ok(warning)) = response.headers().get(WARNING_HEADER).map(|value| value.to_str()) {
-            drop(write_error(&format!("warning: {warning}\n")));
-        }
         if response.status().is_success() {
             return Ok(response);
         }
@@ -427,11 +425,7 @@ fn problem_detail(body: &[u8]) -> Option<String> {
 
 /// Percent-encodes the value of a query parameter.
 pub(in crate::cli) fn query_value(value: &[u8]) -> String {
-    let encoded = |byte: &u8| match byte.is_ascii_alphanumeric() {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    value.iter().map(encoded).collect()
+    percent_encode(value, NON_ALPHANUMERIC).to_string()
 }
 
 #[cfg(test)]

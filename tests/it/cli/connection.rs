@@ -117,6 +117,36 @@ fn a_lost_connection_is_not_an_invalid_response() {
 }
 
 #[test]
+fn a_write_goes_to_the_next_member_only_if_it_was_not_sent() {
+    let (_dir, server) = server();
+    let put_after = |first: &str| {
+        let endpoints = format!("{first},http://{}", server.address());
+        revgate(&server, &["put", "a", "x", "--endpoint", &endpoints]).output().unwrap()
+    };
+    let (listener, url) = hanging_member();
+    let member = thread::spawn(move || drop(super::mock::accept(&listener)));
+    let output = put_after(&url);
+    member.join().unwrap();
+    assert!(error(&output).contains("the connection to the member failed"), "{}", error(&output));
+    assert_eq!(run(&server, &["get", "a", "--or", "-"]), b"-");
+    // The listener is closed now.
+    assert!(put_after(&url).status.success());
+    assert_eq!(run(&server, &["get", "a"]), b"x");
+}
+
+#[test]
+fn a_request_follows_no_redirect_and_no_proxy_variable() {
+    let (_dir, server) = server();
+    let (listener, url) = hanging_member();
+    let target = format!("http://{}", server.address());
+    let redirect = format!("HTTP/1.1 307 -\r\nlocation: {target}/v3/kv/range\r\ncontent-length: 0\r\n\r\n");
+    thread::spawn(move || super::mock::accept(&listener).0.write_all(redirect.as_bytes()));
+    let mut get = revgate(&server, &["get", "a", "--endpoint", &url]);
+    let output = get.env("HTTP_PROXY", &target).env_remove("NO_PROXY").env_remove("no_proxy").output().unwrap();
+    assert!(error(&output).contains("the member responded with status 307"), "{}", error(&output));
+}
+
+#[test]
 fn empty_variables_count_as_not_set() {
     let (_dir, server) = server();
     let mut get = command(env!("CARGO_BIN_EXE_revgate"), &server);
