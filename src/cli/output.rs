@@ -1,4 +1,4 @@
-//! Output of the tools: tables, readable sizes and JSON.
+//! Output of the tools: tables, shares, keys and JSON.
 //!
 //! All output passes through [`write()`], [`write_error`] and [`redraw`]. They escape standard output only for a
 //! terminal, and messages always.
@@ -15,6 +15,7 @@ use std::{
 };
 
 use serde_json::Value;
+use unicode_width::UnicodeWidthStr as _;
 
 /// Exit code of a failed command.
 pub(super) const EXIT_FAILED: u8 = 1;
@@ -105,16 +106,16 @@ pub(super) fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Ite
     line(&rows[0]) + &rule + "\n" + &rows[1..].iter().map(line).collect::<String>()
 }
 
-/// Returns the width of the widest cell of a column, in characters.
+/// Returns the width of the widest cell of a column, as a terminal shows it.
 pub(super) fn width<const N: usize>(rows: &[[String; N]], column: usize) -> usize {
-    rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
+    rows.iter().map(|row| row[column].width()).max().unwrap_or(0)
 }
 
 /// Joins the cells of a row. `layout` has the width of each column, and true for a right-aligned one.
 pub(super) fn aligned<const N: usize>(row: &[String; N], layout: &[(usize, bool); N]) -> String {
-    let cells = row.iter().zip(layout).map(|(cell, (width, is_right))| match is_right {
-        true => format!("{cell:>width$}"),
-        false => format!("{cell:<width$}"),
+    let cells = row.iter().zip(layout).map(|(cell, (width, is_right))| {
+        let padding = " ".repeat(width.saturating_sub(cell.width()));
+        if *is_right { padding + cell } else { format!("{cell}{padding}") }
     });
     cells.collect::<Vec<_>>().join("  ")
 }
@@ -122,17 +123,6 @@ pub(super) fn aligned<const N: usize>(row: &[String; N], layout: &[(usize, bool)
 /// Returns the cells of a row. On a terminal, a cell cannot begin another line.
 pub(super) fn fields<const N: usize>(row: [String; N]) -> [String; N] {
     row.map(|cell| terminal::field(&cell))
-}
-
-/// Formats a size with a binary unit (KiB, MiB, …).
-pub(super) fn bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let (mut amount, mut unit) = (count as f64, 0);
-    while amount >= 1024.0 && unit + 1 < UNITS.len() {
-        amount /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{count} B") } else { format!("{amount:.1} {}", UNITS[unit]) }
 }
 
 /// Formats a share in percent.
@@ -162,9 +152,13 @@ mod tests {
     }
 
     #[test]
-    fn formats_sizes_shares_and_keys() {
-        assert_eq!((bytes(0), bytes(1023)), ("0 B".into(), "1023 B".into()));
-        assert_eq!((bytes(1536), bytes(5 << 30)), ("1.5 KiB".into(), "5.0 GiB".into()));
+    fn aligns_wide_and_combining_characters() {
+        let rows = [["日本語", "1"], ["e\u{301}", "2"]].map(|row| row.map(str::to_owned));
+        assert_eq!(table(["name", "n"], rows), "name    n\n---------\n日本語  1\ne\u{301}       2\n");
+    }
+
+    #[test]
+    fn formats_shares_and_keys() {
         assert_eq!((percent(1, 3), percent(0, 0)), ("33.3 %".into(), "0.0 %".into()));
         assert_eq!(key(b"a\xff"), "a\\xff");
         let long = |last| key(&[&[b'a'; 90][..], &[last]].concat());

@@ -12,7 +12,7 @@ use crate::{
         output::{EXIT_FAILED, EXIT_USAGE},
     },
     features::backup::{Catalog, Identities, Retries},
-    input::format_time,
+    input::{format_bytes, format_time},
     mvcc::Position,
 };
 
@@ -86,7 +86,7 @@ pub(super) fn to_text<'a>(catalogs: impl IntoIterator<Item = &'a Catalog>, now: 
         let mut totals = Some(
             [
                 Some(catalog.snapshots.len().to_string()),
-                Some(output::bytes(stored_bytes(catalog))),
+                Some(format_bytes(stored_bytes(catalog))),
                 catalog.whole_until(now).map(format_time),
                 marker.map(|marker| format!("{}@{:x}", marker.member_name.escape_debug(), marker.cluster)),
                 marker.and_then(|marker| Some(marker.origin?.timeline.to_string())),

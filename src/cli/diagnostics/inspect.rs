@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::{
     bolt::BucketUse,
     disk::{Disk, RealDisk},
+    input::format_bytes,
     mvcc::KeyUsage,
     server::offline::{Inspected, inspect_file},
 };
@@ -49,10 +50,10 @@ pub(in crate::cli) fn run(flags: &InspectFlags) -> ExitCode {
 
 fn to_text(inspected: &Inspected) -> String {
     let pages = &inspected.pages;
-    let size = |count: u64| output::bytes(count * pages.page_bytes);
+    let size = |count: u64| format_bytes(count * pages.page_bytes);
     let mut text = format!(
         "file: {}; pages of {} bytes: {}, in use {}, free {} ({}) in {} stretches, the longest {}; free at the end {}\n\n",
-        output::bytes(pages.file_bytes),
+        format_bytes(pages.file_bytes),
         pages.page_bytes,
         pages.pages,
         size(pages.pages - pages.free_pages),
@@ -82,8 +83,8 @@ fn to_text(inspected: &Inspected) -> String {
         [
             output::key(&bucket.name),
             bucket.keys.to_string(),
-            output::bytes(bucket.key_bytes),
-            output::bytes(bucket.value_bytes),
+            format_bytes(bucket.key_bytes),
+            format_bytes(bucket.value_bytes),
             bucket.pages().to_string(),
             bucket.depth_levels.to_string(),
             output::percent(bucket.used_bytes, bucket.pages() * pages.page_bytes),
@@ -92,25 +93,25 @@ fn to_text(inspected: &Inspected) -> String {
     text += "\n";
     text += &output::table(["bucket", "keys", "key size", "value size", "pages", "depth", "fill"], rows);
     let rows = inspected.keys.iter().map(|size| {
-        let newest = output::bytes(size.newest_value_bytes);
-        [output::key(&size.name), output::bytes(size.bytes), size.revisions.to_string(), newest]
+        let newest = format_bytes(size.newest_value_bytes);
+        [output::key(&size.name), format_bytes(size.bytes), size.revisions.to_string(), newest]
     });
     text += "\n";
     text += &output::table(["largest keys, all revisions", "size", "revisions", "current value"], rows);
-    let rows = inspected.newest.iter().map(|size| [output::key(&size.name), output::bytes(size.newest_value_bytes)]);
+    let rows = inspected.newest.iter().map(|size| [output::key(&size.name), format_bytes(size.newest_value_bytes)]);
     text += "\n";
     text += &output::table(["largest current values", "size"], rows);
     let rows = inspected
         .prefixes
         .iter()
-        .map(|size| [prefix_text(&size.name), output::bytes(size.bytes), size.revisions.to_string()]);
+        .map(|size| [prefix_text(&size.name), format_bytes(size.bytes), size.revisions.to_string()]);
     text += "\n";
     text += &output::table(["largest prefixes, all revisions", "size", "revisions"], rows);
     if inspected.dropped_bytes > 0 {
         text += &format!(
             "\nThe sizes of keys and prefixes are minimums, because the file has too many to count them all. Missing keys \
              and prefixes have at most {}.\n",
-            output::bytes(inspected.dropped_bytes)
+            format_bytes(inspected.dropped_bytes)
         );
     }
     text

@@ -6,7 +6,7 @@ use clap::Args;
 use futures_util::future::select_ok;
 use serde_json::Value;
 
-use super::doctor::{EXIT_UNREACHABLE, OLDER_VERDICT, checks_text, connect, findings_text, is_healthy, read_report};
+use super::doctor::{EXIT_UNREACHABLE, checks_text, connect, findings_text, is_healthy, read_report};
 use crate::{
     api::{ClusterDiagnosis, ClusterJson, MemberJson},
     cli::{
@@ -14,7 +14,7 @@ use crate::{
         output,
         output::{EXIT_FAILED, terminal::field},
     },
-    input::format_age,
+    input::{format_age, format_bytes},
     service::format_duration,
 };
 
@@ -86,7 +86,6 @@ fn to_text(ClusterDiagnosis { verdict, findings, cluster }: &ClusterDiagnosis) -
     let summary = format!(
         "Cluster {cluster_id}, seen from {seen_from}: {leader}, {healthy_voters} of {voters} voters healthy. {survives}"
     );
-    let verdict = if findings.is_empty() && cluster.checks.is_empty() { OLDER_VERDICT } else { verdict };
     let is_alone = cluster.members.len() == 1;
     let table = output::table(COLUMN_HEADINGS, cluster.members.iter().map(|member| row(member, is_alone)));
     let following = cluster.following.as_ref().map(|summary| field(summary) + "\n").unwrap_or_default();
@@ -117,7 +116,7 @@ fn row(member: &MemberJson, is_alone: bool) -> [String; 11] {
         or_dash(member.lag_entries.map(|entries| entries.to_string())),
         or_dash(round_trip.map(format_duration)),
         or_dash(member.version.clone()),
-        or_dash(member.size_bytes.map(output::bytes)),
+        or_dash(member.size_bytes.map(format_bytes)),
         if member.alarms.is_empty() { "none".into() } else { member.alarms.join(",") },
         or_if_reported(ago(member.scrub_age_seconds), "not yet"),
         or_if_reported(ago(member.agreement_age_seconds), if is_alone { "-" } else { "not yet" }),

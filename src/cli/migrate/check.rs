@@ -24,11 +24,11 @@ use crate::{
         client::ClientFlags,
         diagnostics::doctor::findings_text,
         output,
-        output::{EXIT_FAILED, EXIT_USAGE, bytes},
+        output::{EXIT_FAILED, EXIT_USAGE},
     },
     config::QUOTA_DEFAULT_BYTES,
     features::follow::source::{Source, is_freeze},
-    input::parse_bytes,
+    input::{format_bytes, parse_bytes},
     lease::LEASES_MAX,
     member::quota::key_memory_bytes_max,
     proto::etcdserverpb::AlarmType,
@@ -206,14 +206,14 @@ fn members(survey: &Survey) -> [Finding; 2] {
 }
 
 fn quota(member: &Member, quota_bytes: u64) -> Option<Finding> {
-    let used = format!("{} in use, quota {}", bytes(member.used_bytes), bytes(quota_bytes));
+    let used = format!("{} in use, quota {}", format_bytes(member.used_bytes), format_bytes(quota_bytes));
     let (is_critical, code, sentence, evidence) = match member.quota_bytes {
         _ if member.used_bytes >= quota_bytes => (true, "quota_full", "The data exceeds revgate's quota.", used),
         _ if member.used_bytes >= quota_bytes / 100 * QUOTA_LOW_PERCENT => {
             (false, "quota_low", "The data nearly fills revgate's quota.", used)
         }
         Some(own) if own > quota_bytes => {
-            let evidence = format!("etcd {}, revgate {}", bytes(own), bytes(quota_bytes));
+            let evidence = format!("etcd {}, revgate {}", format_bytes(own), format_bytes(quota_bytes));
             (false, "quota_lower", "revgate's quota is lower than etcd's.", evidence)
         }
         _ => return None,
@@ -228,7 +228,7 @@ fn contents(store: &Store, capacity: Capacity) -> [Finding; 6] {
         Vec::from_iter(alarms.map(|alarm| format!("{} for {:x}", alarm.alarm().as_str_name(), alarm.member_id)))
     };
     let (needed, available) = (store.key_memory_bytes(), capacity.key_memory_bytes);
-    let memory = format!("the keys need about {}, and may use {} here", bytes(needed), bytes(available));
+    let memory = format!("the keys need about {}, and may use {} here", format_bytes(needed), format_bytes(available));
     [
         finding(
             true,
@@ -298,10 +298,15 @@ fn exceeded_auth_limits(store: &Store) -> Vec<String> {
     for (kind, name, record_bytes, grants, is_valid) in users.chain(roles) {
         total_bytes += counted_bytes(record_bytes, grants);
         if !is_valid || record_bytes > RECORD_BYTES_MAX {
-            exceeded.push(format!("{kind} {}: {grants} grants, {}", output::key(name), bytes(record_bytes as u64)));
+            exceeded.push(format!(
+                "{kind} {}: {grants} grants, {}",
+                output::key(name),
+                format_bytes(record_bytes as u64)
+            ));
         }
     }
-    exceeded.extend((total_bytes > TOTAL_BYTES_MAX).then(|| format!("all together: {}", bytes(total_bytes as u64))));
+    exceeded
+        .extend((total_bytes > TOTAL_BYTES_MAX).then(|| format!("all together: {}", format_bytes(total_bytes as u64))));
     exceeded
 }
 
@@ -311,12 +316,12 @@ fn to_text(survey: &Survey, capacity: Capacity, findings: &[Finding]) -> String 
     };
     let mut rows = Vec::from_iter(survey.members().map(endpoint));
     if let Some(Member { used_bytes, file_bytes, .. }) = survey.largest() {
-        let quota = capacity.quota_bytes.map_or_else(|| "none".into(), bytes);
-        rows.push(("size", format!("{} in use; revgate's quota: {quota}", bytes(*used_bytes))));
-        rows.push(("disk", format!("{} more on each member, for etcd's snapshot", bytes(*file_bytes))));
+        let quota = capacity.quota_bytes.map_or_else(|| "none".into(), format_bytes);
+        rows.push(("size", format!("{} in use; revgate's quota: {quota}", format_bytes(*used_bytes))));
+        rows.push(("disk", format!("{} more on each member, for etcd's snapshot", format_bytes(*file_bytes))));
     }
     if let Some(store) = survey.contents() {
-        let (needed, available) = (bytes(store.key_memory_bytes()), bytes(capacity.key_memory_bytes));
+        let (needed, available) = (format_bytes(store.key_memory_bytes()), format_bytes(capacity.key_memory_bytes));
         let auth = if store.is_auth_enabled { "enabled, and this user has the role root" } else { "disabled" };
         rows.extend([
             ("keys", format!("{} at revision {}", store.keys, store.revision)),

@@ -18,6 +18,7 @@ use crate::{
         output::{self, EXIT_FAILED, progress::Bar},
     },
     disk::{Disk, File, OpenMode, RealDisk, durable_rename},
+    input::format_bytes,
     proto::etcdserverpb::{SnapshotRequest, SnapshotResponse},
     server::snapshot_hash::{HASH_BYTES, PAGE_MULTIPLE_BYTES},
     sha256::Sha256,
@@ -78,7 +79,7 @@ pub(super) fn run(flags: &SaveFlags) -> ExitCode {
             .and_then(|path| save(&path, flags))
     };
     let summary = match saved {
-        Ok(bytes) => format!("{} in {:.1} s, SHA-256 correct", output::bytes(bytes), began.elapsed().as_secs_f64()),
+        Ok(bytes) => format!("{} in {:.1} s, SHA-256 correct", format_bytes(bytes), began.elapsed().as_secs_f64()),
         Err(error) => return output::failed(error, EXIT_FAILED),
     };
     if is_piped {

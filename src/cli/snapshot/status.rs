@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::{
     cli::output::{self, EXIT_FAILED},
     disk::{Disk, RealDisk},
+    input::format_bytes,
     server::offline::snapshot_status,
 };
 
@@ -44,7 +45,7 @@ pub(super) fn run(flags: &StatusFlags) -> ExitCode {
         format!("{:x}", file.hash),
         file.revision.to_string(),
         file.total_keys.to_string(),
-        output::bytes(file.total_bytes),
+        format_bytes(file.total_bytes),
         file.version.clone(),
         if status.has_hash { "correct" } else { "none" }.to_owned(),
     ];

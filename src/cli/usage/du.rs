@@ -14,8 +14,9 @@ use crate::{
     cli::{
         client::{Client, ClientFlags, CommandError, query_value},
         keys::{Target, write_json},
-        output::{bytes, percent, write},
+        output::{percent, write},
     },
+    input::format_bytes,
     proto::etcdserverpb::RangeRequest,
 };
 
@@ -127,7 +128,7 @@ async fn empty_folder(client: &Client, folder: &[u8]) -> CommandError {
 fn to_text(usage: &FolderUsage) -> String {
     let row = |name: String, size: StoredSize, bar: String| {
         let share = percent(size.stored_bytes(), usage.total.stored_bytes());
-        [name, size.keys.to_string(), bytes(size.bytes), bytes(size.history_bytes), share, bar]
+        [name, size.keys.to_string(), format_bytes(size.bytes), format_bytes(size.history_bytes), share, bar]
     };
     let mut sizes = Vec::from_iter(usage.children.iter().map(|child| (name_cell(&child.name()), child.size)));
     if usage.other.stored_bytes() > 0 {

@@ -16,9 +16,9 @@ use crate::{
     cli::{
         client::{Client, ClientError, ClientFlags, CommandError, only_one, query_value},
         keys::{Target, columns, write_json},
-        output::{self, percent, write, write_error},
+        output::{percent, write, write_error},
     },
-    input::parse_bytes,
+    input::{format_bytes, parse_bytes},
     mvcc::prefix_end,
     proto::etcdserverpb::RangeRequest,
 };
@@ -149,15 +149,9 @@ fn parse_rate(text: &str) -> Result<WriteRate, String> {
     }
 }
 
-/// Sends a request for a prefix. The prefix is a parameter, because proxies merge the slashes of a path.
-async fn for_prefix<T>(prefix: &[u8], send: impl AsyncFn(&str) -> Result<T, ClientError>) -> Result<T, ClientError> {
-    match send(&format!("/quota?prefix={}", query_value(prefix))).await {
-        // A member of feature level 7 knows only the path.
-        Err(error @ ClientError::Refused { status, .. }) if status == 405 || error.lacks_parameter("prefix") => {
-            send(&format!("/quota/{}?", query_value(prefix))).await
-        }
-        result => result,
-    }
+/// Returns the path for a prefix. The prefix is a parameter, because proxies merge the slashes of a path.
+fn path_for(prefix: &[u8]) -> String {
+    format!("/quota?prefix={}", query_value(prefix))
 }
 
 async fn set(client: &Client, flags: &SetFlags, is_json: bool) -> Result<(), CommandError> {
@@ -168,9 +162,7 @@ async fn set(client: &Client, flags: &SetFlags, is_json: bool) -> Result<(), Com
         return Err(CommandError::Failed(format!("--each-child needs a folder: write {folder}")));
     }
     let limits = flags.limits()?;
-    let response =
-        for_prefix(prefix, async |path| client.send_json(Method::PUT, path, json!(limits).to_string().into()).await)
-            .await;
+    let response = client.send_json(Method::PUT, &path_for(prefix), json!(limits).to_string().into()).await;
     let response: Value = response.map_err(|error| explained("quota", error))?;
     let quota = QuotaReport::deserialize(&response).map_err(ClientError::from)?;
     if is_json { write_json(&response) } else { write(confirmation(prefix, &limits).as_bytes()) }?;
@@ -212,7 +204,7 @@ impl SetFlags {
 impl QuotaLimits {
     fn rates(&self) -> impl Iterator<Item = String> {
         let writes = self.writes_per_second.map(|count| format!("{count} writes/s"));
-        writes.into_iter().chain(self.bytes_per_second.map(|count| format!("{}/s", output::bytes(count))))
+        writes.into_iter().chain(self.bytes_per_second.map(|count| format!("{}/s", format_bytes(count))))
     }
 }
 
@@ -225,7 +217,7 @@ fn prefix_name(prefix: &[u8]) -> String {
 }
 
 fn confirmation(prefix: &[u8], limits: &QuotaLimits) -> String {
-    let sizes = limits.keys.map(key_count).into_iter().chain(limits.bytes.map(output::bytes));
+    let sizes = limits.keys.map(key_count).into_iter().chain(limits.bytes.map(format_bytes));
     let all = Vec::from_iter(sizes.chain(limits.rates())).join(", ");
     let scope = if limits.each_child { " for each child" } else { "" };
     let mode = if limits.report_only { " Writes above it are only reported." } else { "" };
@@ -236,7 +228,7 @@ fn confirmation(prefix: &[u8], limits: &QuotaLimits) -> String {
 fn excess(used: &NamedSize, limits: &QuotaLimits) -> Option<String> {
     let StoredSize { keys, bytes, .. } = used.size;
     let keys = limits.keys.is_some_and(|limit| keys > limit).then(|| key_count(keys));
-    let bytes = limits.bytes.is_some_and(|limit| bytes > limit).then(|| output::bytes(bytes));
+    let bytes = limits.bytes.is_some_and(|limit| bytes > limit).then(|| format_bytes(bytes));
     let amounts = Vec::from_iter(keys.into_iter().chain(bytes)).join(" and ");
     let effect = if limits.report_only { "reported" } else { "refused" };
     let name = prefix_name(&used.name());
@@ -266,7 +258,7 @@ async fn read(client: &Client, prefix: &[u8], is_stale: bool) -> Result<Vec<Valu
         quotas: Vec<Value>,
     }
     let stale = if is_stale { "&stale" } else { "" };
-    let list = for_prefix(prefix, async |path| client.get_json(&format!("{path}{stale}")).await).await;
+    let list = client.get_json(&(path_for(prefix) + stale)).await;
     let list: QuotaList = list.map_err(|error| explained("quota", error))?;
     Ok(list.quotas)
 }
@@ -304,7 +296,7 @@ impl QuotaReport {
         [
             prefix_name(&self.prefix()),
             use_of_limit(size.keys, self.limits.keys, |count| count.to_string()),
-            use_of_limit(size.bytes, self.limits.bytes, output::bytes),
+            use_of_limit(size.bytes, self.limits.bytes, format_bytes),
             if rates.is_empty() { "-".to_owned() } else { rates },
             self.violations.map_or("-".to_owned(), |count| count.to_string()),
             mode,
@@ -321,7 +313,7 @@ fn use_of_limit(used: u64, limit: Option<u64>, text: fn(u64) -> String) -> Strin
 }
 
 async fn remove(client: &Client, prefix: &[u8], is_json: bool) -> Result<(), CommandError> {
-    match for_prefix(prefix, async |path| client.send_json::<Value>(Method::DELETE, path, Bytes::new()).await).await {
+    match client.send_json::<Value>(Method::DELETE, &path_for(prefix), Bytes::new()).await {
         Ok(response) if is_json => Ok(write_json(&response)?),
         Ok(_) => Ok(write(format!("Removed the quota of {}.\n", prefix_name(prefix)).as_bytes())?),
         // A member without quotas responds with the same status, but also fails to list them.

@@ -21,8 +21,9 @@ use crate::{
     cli::{
         client::{Client, ClientError, ClientFlags, CommandError},
         keys::{Target, write_json},
-        output::{bytes, percent, redraw, warn, write},
+        output::{percent, redraw, warn, write},
     },
+    input::format_bytes,
     kubernetes::{DecodeOptions, Decoded, decode, last_manager},
     sort,
     usage::{Scope, name_text},
@@ -182,8 +183,10 @@ fn to_text(activity: &StoreActivity, limit: usize) -> String {
 fn summary(activity: &StoreActivity) -> String {
     let used = activity.used_bytes;
     let mut text = match activity.quota_bytes {
-        Some(quota) => format!("The store uses {} of {} ({}).", bytes(used), bytes(quota), percent(used, quota)),
-        None => format!("The store uses {}, and has no quota.", bytes(used)),
+        Some(quota) => {
+            format!("The store uses {} of {} ({}).", format_bytes(used), format_bytes(quota), percent(used, quota))
+        }
+        None => format!("The store uses {}, and has no quota.", format_bytes(used)),
     };
     if let Some(seconds) = activity.full_in_seconds.as_ref().and_then(serde_json::Number::as_f64) {
         text += &format!("\nIt is full in {} at this rate.", time_left(seconds as u64));
@@ -208,7 +211,7 @@ fn prefix_rows(activity: &StoreActivity, limit: usize) -> Vec<[String; 6]> {
             format!("{:.1}", sum.writes_per_second),
             rate(sum.bytes_per_second),
             growth.map_or("-".to_owned(), |growth| rate(growth.growth_bytes_per_second)),
-            growth.map_or("-".to_owned(), |growth| bytes(growth.size.stored_bytes())),
+            growth.map_or("-".to_owned(), |growth| format_bytes(growth.size.stored_bytes())),
             name_cell(sum.last_manager.unwrap_or_default().as_bytes()),
         ]
     });
@@ -244,7 +247,7 @@ fn label(name: Option<&str>, if_empty: &str) -> String {
 
 fn rate(bytes_per_second: f64) -> String {
     let sign = if bytes_per_second <= -0.5 { "-" } else { "" };
-    format!("{sign}{}", bytes(bytes_per_second.abs().round() as u64))
+    format!("{sign}{}", format_bytes(bytes_per_second.abs().round() as u64))
 }
 
 fn time_left(seconds: u64) -> String {
