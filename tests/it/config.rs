@@ -96,24 +96,22 @@ fn a_command_line_of_etcd_starts_a_member_with_warnings() {
 }
 
 #[test]
-fn the_output_of_config_print_is_a_configuration_file() {
+fn the_yaml_of_config_print_is_a_configuration_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("printed");
     let path = path.to_str().unwrap();
-    let flags = ["--backend-batch-interval=2", "--console-title=a: b", "--strict-json", "--host-whitelist="];
+    let flags = ["--backend-batch-interval=2", "--console-title=a:  \"b\" # \\", "--strict-json", "--host-whitelist="];
     let values = |printed: &str| {
         let printed: Value = serde_json::from_str(printed).unwrap();
         assert_eq!(setting(&printed, "backend-batch-interval")["value"], "2s");
         printed["settings"].as_array().unwrap().iter().map(|setting| setting["value"].clone()).collect::<Vec<_>>()
     };
-    for format in [&[][..], &["--json"]] {
-        fs::write(path, "name: a\n").unwrap();
-        let expected = values(&print(path, &[], &flags).1);
-        let (_, printed, _) =
-            crate::files::revgate(&[&["config", "print", "--config-file", path], format, &flags].concat());
-        fs::write(path, printed).unwrap();
-        let (code, again, complaints) = print(path, &[], &[]);
-        assert_eq!((code, &complaints[..]), (Some(0), ""));
-        assert_eq!(values(&again), expected);
-    }
+    fs::write(path, "name: no\n").unwrap();
+    let expected = values(&print(path, &[], &flags).1);
+    let (_, printed, _) =
+        crate::files::revgate(&[&["config", "print", "--yaml", "--config-file", path][..], &flags].concat());
+    fs::write(path, printed).unwrap();
+    let (code, again, complaints) = print(path, &[], &[]);
+    assert_eq!((code, &complaints[..]), (Some(0), ""));
+    assert_eq!(values(&again), expected);
 }

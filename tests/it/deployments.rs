@@ -43,7 +43,7 @@ fn variables_of_etcd_configure_a_member_and_config_print_names_them() {
     let (code, table, _) = launch.run(&["config", "print"]);
     let row = table.lines().find(|row| row.starts_with("name ")).unwrap();
     assert_eq!((code, row.split_whitespace().collect::<Vec<_>>()), (0, vec!["name", "infra1", "ETCD_NAME"]));
-    fs::write(dir.path().join("printed"), &table).unwrap();
+    fs::write(dir.path().join("printed"), launch.run(&["config", "print", "--yaml"]).1).unwrap();
     assert_eq!(Launch::revgate(dir.path()).run(&["config", "print", "--config-file", "printed"]).0, 0);
 }
 

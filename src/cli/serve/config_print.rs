@@ -1,7 +1,7 @@
 //! `revgate config print`: shows the effective settings for the given options, and the source of each one.
 //!
 //! Exits with 2 if a member would not start with these settings. Operators can check a configuration file this way
-//! before they use it. The output is itself a valid configuration file.
+//! before they use it. With `--yaml`, the output is itself a configuration file.
 
 use std::process::ExitCode;
 
@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{
-    config_sources::{MergedFlags, NOT_SET, Origin, Setting, TABLE_HEAD},
+    config_sources::{CONFIG_FILE, MergedFlags, Origin, Setting},
     flags::ServeFlags,
 };
 use crate::cli::output::{self, EXIT_USAGE, warn};
@@ -29,6 +29,10 @@ pub(in crate::cli) struct PrintFlags<const LAZY: bool = true> {
     #[arg(long)]
     json: bool,
 
+    /// Print a configuration file, without the sources.
+    #[arg(long, conflicts_with = "json")]
+    yaml: bool,
+
     #[command(flatten)]
     serve: ServeFlags,
 }
@@ -38,18 +42,28 @@ pub(in crate::cli) fn run(flags: &PrintFlags, merged: &MergedFlags) -> ExitCode 
     if flags.json {
         let settings: Vec<_> = merged.settings.iter().map(to_json).collect();
         output::print(&format!("{:#}\n", json!({"settings": settings, "warnings": merged.warnings})));
+    } else if flags.yaml {
+        output::print(&merged.settings.iter().filter_map(to_yaml).collect::<String>());
+        merged.warnings.iter().for_each(warn);
     } else {
         let row = |setting: &Setting| {
-            let value = setting.value.as_deref().unwrap_or(NOT_SET);
+            let value = setting.value.as_deref().unwrap_or("(not set)");
             [setting.name.clone(), value.to_owned(), setting.origin.to_string()]
         };
-        output::print(&output::table(TABLE_HEAD, merged.settings.iter().map(row)));
+        output::print(&output::table(["setting", "value", "from"], merged.settings.iter().map(row)));
         merged.warnings.iter().for_each(warn);
     }
     match merged.to_settings(&flags.serve) {
         Ok(_) => ExitCode::SUCCESS,
         Err(error) => output::failed(error, EXIT_USAGE),
     }
+}
+
+/// Returns the line of a setting that has a value. The values of the file in use are already among the settings.
+fn to_yaml(setting: &Setting) -> Option<String> {
+    let value = setting.value.as_deref().filter(|_| setting.name != CONFIG_FILE)?;
+    // A string of JSON is also one of YAML.
+    Some(format!("{}: {}\n", setting.name, json!(value)))
 }
 
 fn to_json(setting: &Setting) -> Value {

@@ -8,7 +8,6 @@ use super::{
     Assignment, CONFIG_FILE, Origin, SourcesError,
     entries::{self, Entry},
     names::{Target, find_target, most_similar},
-    printed,
 };
 use crate::{
     cli::serve::etcd_flags::Class,
@@ -46,8 +45,8 @@ pub(super) fn read<'a>(
     let mut assignments = Vec::new();
     let mut first_lines = HashMap::new();
     let text = text::read_file(path, CONFIG_FILE_BYTES_MAX).map_err(|error| failed(None, &error.to_string()))?;
-    let parsed = printed::parse(&text).unwrap_or_else(|| entries::parse(&text));
-    for Entry { key, value, line } in parsed.map_err(|error| failed(error.line, &error.problem))? {
+    let parsed = entries::parse(&text).map_err(|error| failed(error.line, &error.problem))?;
+    for Entry { key, value, line } in parsed {
         if [CLIENT_TLS, PEER_TLS, DISCOVERY, SOCKET_OPTIONS].contains(&key.as_str()) {
             match value.filter(|value| !value.is_empty()) {
                 Some(_) => return Err(failed(Some(line), &format!("{key}: expected indented lines NAME: VALUE"))),
