@@ -100,6 +100,9 @@ impl<'text> Reader<'text> {
         loop {
             let (name, is_plain, line) = match self.next()? {
                 (Event::MappingEnd { .. }, _) => break,
+                (Event::Scalar { style: ScalarStyle::Plain { implicit: true, .. }, .. }, line) => {
+                    return invalid(line, "the name before : is missing");
+                }
                 (Event::Scalar { value, style, anchor_id: 0, tag: None, .. }, line) => {
                     (value.into_owned(), matches!(style, ScalarStyle::Plain { .. }), line)
                 }
@@ -216,6 +219,7 @@ mod tests {
             ("a: 1\nname: *anchor", 2, "anchor"),
             ("name: !!binary aGk=", 1, "tags"),
             (&format!("a: {}{}", "[".repeat(65), "]".repeat(65)), 1, "at most 64 levels"),
+            ("a: 1\n: 2", 2, "the name before : is missing"),
             ("[a]: b", 1, "plain name"),
         ] {
             let error = parse(text).expect_err(text);

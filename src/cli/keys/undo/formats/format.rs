@@ -65,7 +65,8 @@ impl Format {
         let name = path.file_name()?.to_string_lossy().to_lowercase();
         match name.rsplit_once('.')?.1 {
             "yaml" | "yml" => Some(Format::Yaml),
-            "json" | "jsonc" | "jsonl" | "ndjson" => Some(Format::Json),
+            "json" | "jsonc" => Some(Format::Json),
+            "jsonl" | "ndjson" => Some(Format::Export),
             // Also `.env.production`.
             _ => name.split('.').skip(1).any(|part| part == "env").then_some(Format::Env),
         }
