@@ -14,7 +14,6 @@ use std::{
 };
 
 use heck::{ToSnakeCase as _, ToUpperCamelCase as _};
-use prost_build::Module;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor, Value,
 };
@@ -84,16 +83,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out_dir.join("console.rs"), format!("&[{}]", console_files(Path::new(CONSOLE_DIR))?))?;
     let mut files = compiler.file_descriptor_set();
     files.file.retain(|file| !file.package().starts_with("google."));
-    // `packages.rs` makes its modules public, so the private package gets a run of its own.
-    let mut config = prost_build::Config::new();
-    config.boxed(".privatepb.Frame.content.response").boxed(".privatepb.Profile.report").btree_map(["."]);
-    config.bytes([".privatepb.PackedChunk"]);
-    let modules = files.file.iter().map(|file| (Module::from_protobuf_package_name(file.package()), file.clone()));
-    let code = config.generate(modules.collect())?;
-    fs::write(out_dir.join("privatepb.rs"), &code[&Module::from_protobuf_package_name("privatepb")])?;
-    files.file.retain(|file| file.package() != "privatepb");
     let mut config = prost_build::Config::new();
     config.boxed(".peerpb.ControlResponse.response.report").boxed(".revgatepb.Command.extension");
+    config.boxed(".peerpb.Frame.content.response").boxed(".peerpb.Profile.report").btree_map([".peerpb.Profile"]);
     config.bytes(["."]).skip_debug(SECRETS).enable_type_names().include_file("packages.rs").compile_fds(files)?;
     Ok(())
 }

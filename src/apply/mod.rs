@@ -43,7 +43,7 @@ pub(crate) use self::{
     beginning::EntryFacts,
     deletion::Deletion,
     follow::{is_local, refused_while_following},
-    limits::{DELETED_BYTES_MAX, estimate_work},
+    limits::estimate_work,
     prefix_quotas::{possible_puts, predict_violation},
 };
 pub(crate) use self::{

@@ -31,9 +31,9 @@ impl UpgradeCommand {
         let UpgradeCommand::Finish { json, client } = self;
         client::run(&client, async |client| {
             let response: Value = client.post_json("/upgrade/finish").await.map_err(|error| match error {
-                ClientError::Refused { status: 404, .. } => CommandError::Failed(format!(
-                    "{error}. --endpoint must be the client URL of a member that is upgraded"
-                )),
+                ClientError::Refused { status: 404, .. } => {
+                    CommandError::Failed(format!("{error}. --endpoint must be a client URL of revgate"))
+                }
                 error => error.into(),
             })?;
             if json {

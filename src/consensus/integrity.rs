@@ -171,7 +171,7 @@ impl Consensus {
     }
 
     /// Asks the process at these peer URLs for its claim. See [`Transport::claim`](super::Transport::claim).
-    pub(crate) fn claim_at(&self, peer_urls: Vec<String>) -> PeerCall<Option<u64>> {
+    pub(crate) fn claim_at(&self, peer_urls: Vec<String>) -> PeerCall<u64> {
         self.inner.member.leadership.peers.transport.claim(peer_urls)
     }
 

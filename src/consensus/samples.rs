@@ -8,7 +8,7 @@ use super::{
     log::entry_cache::EntryCache,
     types::{Entry, Payload, position_of},
 };
-use crate::{apply::is_unused, members::Feature, mvcc::LogPosition, proto::privatepb::EntrySample};
+use crate::{apply::is_unused, members::Feature, mvcc::LogPosition, proto::peerpb::EntrySample};
 
 /// Number of consecutive entries that stand for one place in the log. Only entries with commands have an id.
 const SAMPLED_ENTRIES: u64 = 4;

@@ -26,7 +26,7 @@ use crate::{
     metrics::StageTimes,
     mvcc::{BucketWrite, LogPosition, buckets},
     proto::{
-        privatepb::EntryTime,
+        peerpb::EntryTime,
         revgatepb::{Command, CommandBatch, command},
     },
     space::{Claim, Demand, Role},
@@ -112,7 +112,7 @@ struct BatchInner {
 }
 
 fn entry_time(time: SourcedTime) -> EntryTime {
-    EntryTime { millis: time.millis, source: time.source.encode() }
+    EntryTime { millis: time.millis, source: time.source.encode().into() }
 }
 
 impl ProposalBatch {

@@ -90,19 +90,17 @@ impl Upgrade {
     /// Returns the part of this member in the hold.
     pub(crate) fn hold(&self) -> Hold {
         let left = self.core.settings.upgrade_hold.saturating_sub(self.run_time());
-        let (left_secs, is_new_store) = (left.as_secs_f64().ceil() as u64, self.core.members.is_new_store());
-        Hold { supported_level: FEATURE_LEVEL, left_secs, is_new_store }
+        Hold { supported_level: FEATURE_LEVEL, left_secs: left.as_secs_f64().ceil() as u64 }
     }
 
     /// Combines the parts of all members. `None` stands for a member that is older or does not respond.
     pub(crate) fn status(&self, holds: &[Option<Hold>]) -> UpgradeStatus {
         let (feature_level, is_held) = (self.core.members.feature_level(), self.is_held());
         let mut upgraded = holds.iter().map(|hold| hold.filter(|hold| hold.supported_level >= FEATURE_LEVEL));
-        let is_new = holds.iter().flatten().any(|hold| hold.is_new_store);
-        let left = if is_new { Some(0) } else { upgraded.try_fold(0, |left, hold| Some(hold?.left_secs.max(left))) };
+        let left = upgraded.try_fold(0, |left, hold| Some(hold?.left_secs.max(left)));
         let way_back = match left {
             _ if !is_held => "only releases that support this level can open the store".into(),
-            _ if is_new => "the store is new, and its level rises as soon as all members respond".into(),
+            _ if !self.core.members.has_min_level() => "the level rises before the next write".into(),
             None => {
                 "the way back to the previous release stays open while a member is older or does not respond".into()
             }
@@ -121,34 +119,35 @@ impl Upgrade {
         self.core.require_admin(caller)?;
         if self.is_held() {
             let audited = AuditedChange::begin(&self.core, caller, "finish upgrade");
-            let raised = self.core.raise_level(FEATURE_LEVEL, None, "revgate upgrade finish").await;
+            let raised = self.core.reach_max_level("revgate upgrade finish").await;
             audited.end(None, raised.as_ref().err());
             raised?;
         }
         Ok(self.status(&[]))
     }
 
-    /// Raises the level of a single member with a new store, before it serves clients.
+    /// Gives the store of a single member its minimum level, before the member serves clients.
     pub(crate) async fn start(&self) {
-        if self.is_new_and_alone()
-            && let Err(error) = self.raise_if_due().await
+        if !self.core.members.has_peers()
+            && let Err(error) = self.core.reach_min_level().await
         {
-            tracing::warn!(%error, "failed to raise the feature level of the new store: run revgate upgrade finish");
+            tracing::warn!(%error, "failed to raise the feature level, the first write will try again");
         }
     }
 
-    fn is_new_and_alone(&self) -> bool {
-        self.core.members.is_new_store() && !self.core.members.has_peers()
-    }
-
-    /// Raises the level when the hold ends, if this member leads then.
+    /// Raises the level to the minimum at once, and to the maximum when the hold ends, while this member leads.
     pub(super) async fn run(&self) {
-        let (feature_level, Hold { left_secs, is_new_store, .. }) = (self.core.members.feature_level(), self.hold());
-        if self.is_held() && !is_new_store {
-            tracing::info!(feature_level, left_secs, "holding the feature level, so that the upgrade can be undone");
+        let members = &self.core.members;
+        if members.is_new_store() && !members.has_peers() {
+            // `start` gives this store the highest level.
+            return;
+        }
+        if self.is_held() && !members.is_new_store() {
+            let left_secs = self.hold().left_secs;
+            tracing::info!(left_secs, "holding the feature level, so that the upgrade can be undone");
         }
         let mut leadership = self.core.consensus.leadership();
-        while !self.is_new_and_alone() && leadership.wait_for(Option::is_some).await.is_ok() && self.is_held() {
+        while leadership.wait_for(Option::is_some).await.is_ok() && self.is_held() {
             let left_secs = self.raise_if_due().await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot raise the feature level yet");
                 0
@@ -163,19 +162,19 @@ impl Upgrade {
         let core = &self.core;
         // A new leader may not have applied the membership yet.
         core.confirm(WorkKind::Control).await?;
-        let own = self.hold();
-        if !own.is_new_store {
-            let ask = async |id| timeout(core.request_timeout, core.consensus.profile_of(id)).await.ok()??.hold;
-            let mut others = core.consensus.membership().ok_or(ApiError::NoLeader)?.members;
-            others.remove(&core.members.local_id());
-            let mut holds = join_all(others.into_keys().map(&ask)).await;
-            holds.push(Some(own));
-            match self.status(&holds).hold_left_seconds {
-                Some(0) => {}
-                left => return Ok(left.unwrap_or(own.left_secs)),
-            }
+        core.reach_min_level().await?;
+        if !self.is_held() {
+            return Ok(0);
         }
-        core.raise_level(core.members.feature_level() + 1, None, "the end of --upgrade-hold").await.map(|()| 0)
+        let ask = async |id| timeout(core.request_timeout, core.consensus.profile_of(id)).await.ok()??.hold;
+        let mut others = core.consensus.membership().ok_or(ApiError::NoLeader)?.members;
+        others.remove(&core.members.local_id());
+        let (own, mut holds) = (self.hold(), join_all(others.into_keys().map(&ask)).await);
+        holds.push(Some(own));
+        match self.status(&holds).hold_left_seconds {
+            Some(0) => core.reach_max_level("the end of --upgrade-hold").await.map(|()| 0),
+            left => Ok(left.unwrap_or(own.left_secs)),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::{
         CompactionProgress, Faults, Jump, KeyRange, LogPosition, OpenReads, Position, RangeQuery, ReclaimStatus, Spans,
         StampReader, Store,
     },
-    proto::privatepb::LastChanges,
+    proto::peerpb::LastChanges,
     usage::Activity,
 };
 

@@ -59,8 +59,7 @@ impl Core {
         }
     }
 
-    /// Checks the permissions on this member. Used if the leader has refused the client, and for a leader of feature
-    /// level 2.
+    /// Checks the permissions on this member. Used if the leader has refused the client.
     async fn authorize_and_renew(&self, caller: &Caller, ids: &[i64]) -> Result<Ttls, ApiError> {
         // The permission check needs the current keys of the lease.
         self.confirm(WorkKind::Write).await?;

@@ -37,7 +37,6 @@ pub(crate) use self::{
     blocking::spawn_blocking,
     gate::WorkKind,
     leases::{BATCH_RENEWALS_MAX, Ttls},
-    levels::NO_WAY_BACK,
     mode::Mode,
     writes::{command, wrong_outcome},
 };
@@ -99,6 +98,8 @@ pub(crate) struct CoreFields {
     primary: watch::Sender<Option<u64>>,
     /// Revision at which this member last raised its NOSPACE alarm. Held while it raises the alarm.
     raising_alarm: Mutex<Option<i64>>,
+    /// Held while the store rises to the minimum feature level, so that concurrent writes share one log entry.
+    raising_level: Mutex<()>,
     /// Permit for commands that read many keys. Only one of them is in the log at a time, so that small commands are
     /// applied in between.
     heavy_commands: Arc<Semaphore>,
@@ -135,6 +136,7 @@ impl Core {
             unready_until: crate::sync::Mutex::default(),
             primary: watch::Sender::default(),
             raising_alarm: Mutex::default(),
+            raising_level: Mutex::default(),
             heavy_commands: Arc::new(Semaphore::new(1)),
         }))
     }

@@ -14,10 +14,8 @@ use crate::{
     auth::Identity,
     consensus::{MembershipDraft, ProposalCost, reserve_for_apply},
     error::ApiError,
-    members::Feature,
-    mvcc::KeyRange,
     proto::{
-        etcdserverpb::LeaseRevokeRequest,
+        etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest},
         revgatepb::{Command, Extension, OwnedLease, RequestHeader, command::Request},
     },
     space::Work,
@@ -104,18 +102,14 @@ impl Core {
         request: Request,
         extension: Option<&Extension>,
     ) -> Result<UnaryResponse<Applied>, ApiError> {
+        if !self.members.has_min_level() && !ends_corrupt_alarm(&request) {
+            Box::pin(self.reach_min_level()).await?;
+        }
         let _paced = if self.write_pacer.is_pacing() && self.stores_values(&request) {
             Box::pin(self.write_pacer.wait(request.encoded_len())).await
         } else {
             None
         };
-        if self.members.has_peers()
-            && !self.members.allows(Feature::AtomicDeletes)
-            && self.deleted_keys(&request).is_some()
-        {
-            // The level may have risen in entries that this member has not applied. It would then delete in several steps.
-            Box::pin(self.ensure_linearizable()).await?;
-        }
         let checked_at = if self.members.has_peers() { self.state.auth.revision() } else { 0 };
         let identity = self.identify(caller)?;
         let required_auth_revision = if identity.user.is_empty() { 0 } else { checked_at };
@@ -127,11 +121,8 @@ impl Core {
         self.check_kept_values(cost.rewritten_bytes).map_err(hide)?;
         let _within_rates = self.admit_to_prefixes(&identity, &request, cost.permit.is_none()).await?;
         let _space = self.reserve_space(&identity, &request, cost.rewritten_bytes).await.map_err(hide)?;
-        let (is_atomic, deletion) = (self.may_be_atomic(&request), self.state.deletion(&request));
-        // A delete that is not atomic takes steps, but a txn does not.
-        if is_atomic || self.deleted_keys(&request).is_none() {
-            self.check_deletion(deletion).map_err(hide)?;
-        }
+        let (is_atomic, deletion) = (can_take_steps(&request), self.state.deletion(&request));
+        self.check_deletion(deletion).map_err(hide)?;
         cost.rewritten_bytes += deletion.entry_bytes();
         // In a cluster, each member does this when it applies the command.
         let _memory = if !deletion.is_small() && !self.members.has_peers() {
@@ -139,17 +130,12 @@ impl Core {
         } else {
             None
         };
-        let must_flush = is_atomic && self.may_replay_in_part(&request);
         let proposal = {
             let extension = extension.cloned().map(Box::new);
             let command = Command { required_auth_revision, is_atomic, extension, ..command(Some(identity), request) };
             self.consensus.propose_timed(command, cost)
         };
         let (outcome, stages) = proposal.await;
-        if must_flush && outcome.is_ok() {
-            // The command has succeeded, and a full disk must not fail the deletes that would free it.
-            drop(Box::pin(timeout(self.request_timeout, self.flush())).await);
-        }
         Ok(UnaryResponse { stages, ..outcome?.into() })
     }
 
@@ -238,38 +224,13 @@ impl Core {
     /// Returns a command of the member itself, and its cost. An expired lease must end, so one that is too large ends in
     /// steps.
     pub(super) fn own_command(&self, request: Request) -> (Command, ProposalCost) {
-        let (mut is_atomic, deletion) = (self.may_be_atomic(&request), self.state.deletion(&request));
+        let (mut is_atomic, deletion) = (can_take_steps(&request), self.state.deletion(&request));
         if is_atomic && self.check_deletion(deletion).is_err() {
             tracing::warn!("lease has too many keys for the memory, revoking it in several revisions");
             is_atomic = false;
         }
         let cost = ProposalCost { rewritten_bytes: deletion.entry_bytes(), permit: None };
         (Command { is_atomic, ..command(None, request) }, cost)
-    }
-
-    /// Returns the number of keys in a delete or a revocation that can take several steps.
-    fn deleted_keys(&self, request: &Request) -> Option<u64> {
-        match request {
-            Request::DeleteRange(delete) if !delete.prev_kv => Some(
-                self.state.store.known_and_live_keys(&KeyRange::new(delete.key.clone(), delete.range_end.clone())).1,
-            ),
-            Request::LeaseRevoke(revoke) => Some(self.state.lessor.key_count(revoke.id)),
-            _ => None,
-        }
-    }
-
-    /// Returns true if the previous release, replaying this command after a crash, might delete only a part of its keys.
-    fn may_replay_in_part(&self, request: &Request) -> bool {
-        let is_large =
-            |keys: u64| keys.saturating_mul(self.settings.request_bytes_max as u64) > apply::DELETED_BYTES_MAX;
-        self.members.feature_level() < Feature::AtomicDeletes.level()
-            && !self.members.is_new_store()
-            && self.deleted_keys(request).is_some_and(is_large)
-    }
-
-    /// Returns true for a delete or a revocation that all members can apply in one step.
-    fn may_be_atomic(&self, request: &Request) -> bool {
-        self.deleted_keys(request).is_some() && self.members.allows(Feature::AtomicDeletes)
     }
 
     /// Fails if a deletion would exhaust the memory, because it would do so again at every start.
@@ -286,6 +247,16 @@ impl Core {
              the keys in smaller ranges, and compact in between"
         )))
     }
+}
+
+/// Returns true for a delete or a revocation that apply splits into steps, unless its command is atomic.
+fn can_take_steps(request: &Request) -> bool {
+    matches!(request, Request::DeleteRange(DeleteRangeRequest { prev_kv: false, .. }) | Request::LeaseRevoke(_))
+}
+
+/// Returns true for the commands that an operator needs to end a CORRUPT alarm. The feature level cannot rise during one.
+fn ends_corrupt_alarm(request: &Request) -> bool {
+    matches!(request, Request::Alarm(_) | Request::Authenticate(_) | Request::AuthDisable(_))
 }
 
 /// Returns a command for the log. `user` is the user that sent it, or `None` for a command of the member itself.

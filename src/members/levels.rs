@@ -8,19 +8,18 @@ use crate::mvcc::{BucketWrite, LogPosition, buckets};
 /// Highest feature level of this version. A cluster uses a level only after all members support it.
 pub(crate) const FEATURE_LEVEL: u64 = 11;
 
-/// A log entry, stored record or peer message that an older release would misinterpret.
+/// Feature level of the previous release. Every peer must support it, and a store rises to it before it takes a write.
+pub(crate) const FEATURE_LEVEL_MIN: u64 = 10;
+
+/// A log entry or a stored record that an older release would misinterpret. Old logs replay at their own level, and each
+/// new store begins at level 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feature {
-    MembershipChanges,
-    /// Large deletes and revocations in one revision.
-    AtomicDeletes,
     /// The lineage, and changes of the members during a CORRUPT alarm.
     Lineage,
     /// Times and authors of revisions.
     Stamps,
-    Backup,
     Following,
-    QuotaChanges,
     /// Enforcement of stored quotas. A restored store has quotas before it has a level.
     Quotas,
     /// Sources of times, and times that go back after a clock is corrected.
@@ -36,12 +35,10 @@ pub(crate) enum Feature {
 impl Feature {
     pub(crate) const fn level(self) -> u64 {
         match self {
-            Feature::MembershipChanges => 2,
-            Feature::AtomicDeletes => 3,
             Feature::Lineage => 4,
-            Feature::Stamps | Feature::Backup => 5,
+            Feature::Stamps => 5,
             Feature::Following => 6,
-            Feature::QuotaChanges | Feature::Quotas => 7,
+            Feature::Quotas => 7,
             Feature::Spans => 8,
             Feature::Extensions => 9,
             Feature::Compression => 10,
@@ -54,6 +51,11 @@ impl Members {
     /// Returns the feature level of the cluster.
     pub(crate) fn feature_level(&self) -> u64 {
         self.feature_level.load(Ordering::Acquire)
+    }
+
+    /// Returns true if the store has reached [`FEATURE_LEVEL_MIN`].
+    pub(crate) fn has_min_level(&self) -> bool {
+        self.feature_level() >= FEATURE_LEVEL_MIN
     }
 
     /// Raises the feature level, unless it is already higher. Returns the write that stores it.
@@ -78,12 +80,14 @@ impl Members {
 
     /// Returns true if the cluster may use a feature. A single member may use those that older releases ignore.
     pub(crate) fn allows(&self, feature: Feature) -> bool {
+        // Apply asks for these, so only applied entries may count.
+        let is_single = || self.by_id.read().len() == 1;
         self.feature_level() >= feature.level()
-            || match feature {
-                Feature::AtomicDeletes => self.is_alone(),
-                // Apply asks for these, so only applied entries may count.
-                Feature::Stamps | Feature::Spans | Feature::Quotas => self.by_id.read().len() == 1,
-                _ => false,
-            }
+            || (matches!(feature, Feature::Stamps | Feature::Spans | Feature::Quotas) && is_single())
+    }
+
+    /// Records that a member was refused for its release. Returns true at the first refusal of a known member.
+    pub(crate) fn note_outdated(&self, id: u64) -> bool {
+        self.get(id).is_some() && self.outdated.write().insert(id)
     }
 }

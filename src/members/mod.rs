@@ -37,7 +37,7 @@ pub(crate) use self::{
 };
 pub(crate) use self::{
     following::{FollowState, Following, VerifiedHash},
-    levels::Feature,
+    levels::{FEATURE_LEVEL_MIN, Feature},
     lineage::{LINEAGE_HEADER, Lineage},
 };
 
@@ -106,6 +106,8 @@ pub(crate) struct Members {
     downgrade: RwLock<Downgrade>,
     page_key: RwLock<Option<[u8; PAGE_KEY_BYTES]>>,
     feature_level: AtomicU64,
+    /// Members whose calls this process has refused, because their release is too old.
+    outdated: RwLock<BTreeSet<u64>>,
     compacts_by_default: AtomicBool,
     pasts: RwLock<lineage::Pasts>,
     pub(crate) follow: FollowState,
@@ -132,6 +134,7 @@ impl Members {
             downgrade: RwLock::default(),
             page_key: RwLock::default(),
             feature_level: AtomicU64::new(1),
+            outdated: RwLock::default(),
             compacts_by_default: false.into(),
             pasts: RwLock::default(),
             follow: FollowState::default(),
@@ -256,6 +259,12 @@ impl Members {
     /// Returns the member with this id.
     pub(crate) fn get(&self, id: u64) -> Option<Member> {
         self.by_id.read().get(&id).cloned()
+    }
+
+    /// Returns the name of a member for a message, or its id if it has none.
+    pub(crate) fn name_of(&self, id: u64) -> String {
+        let name = self.get(id).map(|member| member.name).filter(|name| !name.is_empty());
+        name.unwrap_or_else(|| format!("{id:x}"))
     }
 
     /// Returns a member as operators know it: a replacement has the name of its predecessor until it has started.

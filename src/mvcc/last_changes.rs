@@ -8,7 +8,7 @@ use super::{
     restore::compaction_mark,
     verify::{first_revision, stored_blocks},
 };
-use crate::{bolt::ReadTx, proto::privatepb::LastChanges};
+use crate::{bolt::ReadTx, proto::peerpb::LastChanges};
 
 /// Returns the sum of the last block of a file whose small buckets are verified, unless a compaction has reached it.
 pub(crate) fn last_changes(tx: &ReadTx) -> Result<Option<LastChanges>, MvccError> {

@@ -16,11 +16,6 @@ pub(crate) mod wire;
 // `peerpb`, `grpc::health::v1`.
 include!(concat!(env!("OUT_DIR"), "/packages.rs"));
 
-#[allow(dead_code, reason = "generated code")]
-pub(crate) mod privatepb {
-    include!(concat!(env!("OUT_DIR"), "/privatepb.rs"));
-}
-
 /// Descriptors of all .proto files, for reflection.
 #[cfg(test)]
 pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

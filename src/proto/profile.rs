@@ -1,6 +1,6 @@
 //! The profile of a member: its report, its checks and its settings.
 
-pub(crate) use super::privatepb::{Departure, Hold, MemberCheck, Profile};
+pub(crate) use super::peerpb::{Departure, Hold, MemberCheck, Profile};
 
 /// The mode of a member that has closed its files, and waits for its repair.
 pub(crate) const WAITING_MODE: &str = "waiting";

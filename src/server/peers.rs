@@ -16,7 +16,7 @@ use crate::{
     members::Members,
     metrics::Metrics,
     mvcc::LogPosition,
-    proto::privatepb::PastResponse,
+    proto::peerpb::PastResponse,
     service::{ClusterService, Services},
     task,
     wal::Wal,

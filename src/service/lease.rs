@@ -76,24 +76,11 @@ impl LeaseService {
         caller: &Caller,
         request: pb::LeaseRevokeRequest,
     ) -> Result<pb::LeaseRevokeResponse, ApiError> {
-        let mut has_begun = false;
-        loop {
-            let applied = match self.core.propose(caller, Request::LeaseRevoke(request)).await {
-                // The first command lets the lease expire, so the leader may have deleted the rest.
-                Err(ApiError::LeaseNotFound) if has_begun => {
-                    Applied::LeaseRevoke(Some(pb::LeaseRevokeResponse { header: self.core.current_header() }))
-                }
-                result => result?.response,
-            };
-            has_begun = true;
-            let Applied::LeaseRevoke(response) = applied else { return Err(wrong_outcome("lease revoke")) };
-            // Below feature level 3, a lease with many keys takes several commands.
-            if let Some(mut response) = response {
-                self.core.metrics.lease_revoked.inc();
-                self.core.complete(&mut response.header);
-                return Ok(response);
-            }
-        }
+        let applied = self.core.propose(caller, Request::LeaseRevoke(request)).await?.response;
+        let Applied::LeaseRevoke(Some(mut response)) = applied else { return Err(wrong_outcome("lease revoke")) };
+        self.core.metrics.lease_revoked.inc();
+        self.core.complete(&mut response.header);
+        Ok(response)
     }
 
     /// Renews a lease. The response for an unknown or expired lease is a TTL of 0, not an error.

@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use prost::Message;
 use tokio::runtime::Handle;
 use tonic::{
-    Code, ConnectError, Request, Status,
+    ConnectError, Request, Status,
     body::Body,
     client::Grpc,
     transport::{Channel, Endpoint},
@@ -35,7 +35,7 @@ use crate::{
     members::{Member, Members},
     proto::{
         peerpb as pb,
-        privatepb::{EntrySample, PastRequest, PastResponse},
+        peerpb::{EntrySample, PastRequest, PastResponse},
     },
     sync::Mutex,
 };
@@ -164,10 +164,10 @@ impl PeerTransport {
         })
     }
 
-    fn stream(&self, channel: (u64, Traffic), mut requests: BoxStream<'static, pb::AppendRequest>) -> AppendResponses {
+    fn append_over_grpc(&self, to: u64, mut requests: BoxStream<'static, pb::AppendRequest>) -> AppendResponses {
         // Without this wrapper, the compiler cannot prove that the future is `Send`.
         let requests = stream::poll_fn(move |context| requests.poll_next_unpin(context));
-        let (mut client, request, path) = self.prepare(channel, LOG_PATH, requests);
+        let (mut client, request, path) = self.prepare((to, Traffic::Log), LOG_PATH, requests);
         let responses = async move {
             client.ready().await.map_err(|error| PeerError::NotSent(error.to_string()))?;
             let responses = client.streaming(request, path, ProstCodec::default()).await.map_err(peer_error)?;
@@ -210,19 +210,7 @@ impl Transport for PeerTransport {
         }
     }
 
-    fn append(&self, to: u64, requests: BoxStream<'static, pb::AppendRequest>) -> AppendResponses {
-        self.stream((to, Traffic::Log), requests)
-    }
-
-    fn replicate(
-        &self,
-        to: u64,
-        requests: BoxStream<'static, pb::AppendRequest>,
-    ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
-        self.replicate_with_samples(to, Vec::new(), requests)
-    }
-
-    fn replicate_with_samples(
+    fn append(
         &self,
         to: u64,
         samples: Vec<EntrySample>,
@@ -233,9 +221,9 @@ impl Transport for PeerTransport {
             Opened::Link(link) => Ok(link.replicate(samples, requests)),
             Opened::Unreachable(_, error) => Err(PeerError::NotSent(error)),
             Opened::Declined(_) => {
-                let responses = transport.append(to, requests).map_ok(|response| (response, None));
+                let responses = transport.append_over_grpc(to, requests).map_ok(|response| (response, None));
                 let responses = responses.chain(stream::iter([Err(PeerError::Unknown("the member is busy".into()))]));
-                // The member may return with a newer release. Behind a proxy, it also declines while it is down.
+                // Behind a proxy, a member also declines while it is down.
                 Ok(responses.inspect_err(move |_| transport.links.reset_log(to)).boxed())
             }
         });
@@ -277,14 +265,8 @@ impl Transport for PeerTransport {
         self.unary(to, protocol::PROFILE_PATH, pb::Empty {})
     }
 
-    fn claim(&self, peer_urls: Vec<String>) -> PeerCall<Option<u64>> {
-        let call = self.to_address(peer_urls).send(0, protocol::CLAIM_PATH, pb::Empty {});
-        Box::pin(async {
-            match call.await? {
-                Err(status) if status.code() == Code::Unimplemented => Ok(None),
-                result => result.map(Some).map_err(peer_error),
-            }
-        })
+    fn claim(&self, peer_urls: Vec<String>) -> PeerCall<u64> {
+        self.to_address(peer_urls).probe(0, protocol::CLAIM_PATH, pb::Empty {})
     }
 
     fn reconnect(&self, to: u64) {

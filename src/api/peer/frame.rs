@@ -1,7 +1,7 @@
 //! Frames for the frequent messages between members: a length of four bytes, and a [`Frame`].
 //!
-//! The caller sends a preface and its envelope, and the receiver accepts both with an empty frame. An older member or a
-//! proxy takes the preface for broken HTTP/2, and closes the connection. The caller then uses gRPC.
+//! The caller sends a preface and its envelope, and the receiver accepts both with an empty frame. A proxy takes the
+//! preface for broken HTTP/2, and closes the connection. The caller then uses gRPC.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use prost::Message as _;
 use tokio_util::codec::{Decoder, Encoder, LengthDelimitedCodec};
 
 use crate::consensus::CONTROL_BYTES_MAX;
-pub(super) use crate::proto::privatepb::{Appended, EntrySample, Frame, Hint, frame::Content};
+pub(super) use crate::proto::peerpb::{Appended, EntrySample, Frame, Hint, frame::Content};
 
 /// First bytes of a connection. They are as long as those of HTTP/2.
 pub(super) type Preface = [u8; 24];

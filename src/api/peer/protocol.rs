@@ -3,8 +3,8 @@
 use hyper::HeaderMap;
 use tonic::{Status, metadata::MetadataMap};
 
-use crate::members::{FEATURE_LEVEL, Lineage, Members};
-pub(super) use crate::proto::privatepb::Envelope;
+use crate::members::{FEATURE_LEVEL, FEATURE_LEVEL_MIN, Lineage, Members};
+pub(super) use crate::proto::peerpb::Envelope;
 
 pub(super) const CONTROL_PATH: &str = "/peerpb.PeerControl/Call";
 pub(super) const JOIN_PATH: &str = "/peerpb.PeerControl/Join";
@@ -29,7 +29,7 @@ pub(super) const REMOVED: &str = "the sender was removed from the cluster";
 impl Envelope {
     pub(super) fn new(members: &Members, to: u64) -> Envelope {
         let Lineage { id: lineage, index: lineage_index } = members.peer_lineage();
-        let (used_level, cluster_id, from) = (members.feature_level(), members.cluster_id(), members.local_id());
+        let (used_level, cluster_id, from) = (used_level(members), members.cluster_id(), members.local_id());
         Envelope { used_level, supported_level: FEATURE_LEVEL, cluster_id, from, to, lineage, lineage_index }
     }
 
@@ -40,6 +40,12 @@ impl Envelope {
         let [lineage, lineage_index] = LINEAGE_HEADERS.map(|name| number(name).unwrap_or(0));
         Envelope { used_level, supported_level, cluster_id, from, to, lineage, lineage_index }
     }
+}
+
+/// Returns the feature level that a peer must support. Older releases refuse a call that names a level above their own,
+/// so they neither vote for this member nor get an entry from it.
+fn used_level(members: &Members) -> u64 {
+    members.feature_level().max(FEATURE_LEVEL_MIN)
 }
 
 /// Adds the metadata for a call to the member with the id `to`.
@@ -58,14 +64,23 @@ pub(super) fn check_feature_level(headers: &HeaderMap, members: &Members) -> Res
 }
 
 fn check_levels(envelope: Envelope, members: &Members) -> Result<(), Status> {
-    let (used, supported) = (envelope.used_level.max(members.feature_level()), envelope.supported_level);
-    if used <= supported.min(FEATURE_LEVEL) {
+    let needed = envelope.used_level.max(used_level(members));
+    let (older, supported) = match envelope.supported_level {
+        level @ ..FEATURE_LEVEL => (envelope.from, level),
+        _ => (members.local_id(), FEATURE_LEVEL),
+    };
+    if needed <= supported {
         return Ok(());
     }
-    Err(Status::failed_precondition(format!(
-        "the cluster uses feature level {used}, the sender supports {supported} and the receiver supports {FEATURE_LEVEL}: \
-         upgrade the older member"
-    )))
+    let problem = format!(
+        "member {} runs a release with feature level {supported}, and its peers need level {needed}: restart it with the \
+         newest release in the cluster; see docs/cluster.md#upgrade",
+        members.name_of(older)
+    );
+    if members.note_outdated(older) {
+        tracing::warn!(problem, "refused the calls between two members");
+    }
+    Err(Status::failed_precondition(problem))
 }
 
 /// Checks the metadata of a call, and returns the id of the sender. Accepts unknown senders, because the receiver may
@@ -107,6 +122,7 @@ pub(super) fn check_envelope(envelope: Envelope, members: &Members) -> Result<u6
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::members::Member;
 
     #[test]
     fn refuses_a_call_if_either_member_is_too_old() {
@@ -116,10 +132,34 @@ mod tests {
             headers.insert(SUPPORTED_LEVEL, used.into());
             check_feature_level(&headers, receiver).is_ok()
         };
-        let (receiver, levels) = (Members::new(7, 1, vec![]), [1, FEATURE_LEVEL, FEATURE_LEVEL + 1]);
-        assert_eq!(levels.map(|level| accepts(level, &receiver)), [true, true, false]);
+        let receiver = Members::new(7, 1, vec![]);
+        let levels = [1, FEATURE_LEVEL_MIN - 1, FEATURE_LEVEL_MIN, FEATURE_LEVEL, FEATURE_LEVEL + 1];
+        assert_eq!(levels.map(|level| accepts(level, &receiver)), [false, false, true, true, false]);
         receiver.raise_feature_level(FEATURE_LEVEL);
-        assert_eq!(levels.map(|level| accepts(level, &receiver)), [false, true, false]);
+        assert_eq!(levels.map(|level| accepts(level, &receiver)), [false, false, false, true, false]);
+    }
+
+    #[test]
+    fn a_store_below_the_minimum_level_refuses_an_older_peer_by_name_and_is_refused_by_it() {
+        let named = |id| Member { id, name: format!("m{id}"), ..Member::default() };
+        let members = Members::new(7, 1, vec![named(1), named(2)]);
+        members.raise_feature_level(FEATURE_LEVEL_MIN - 1);
+        assert_eq!(Envelope::new(&members, 2).used_level, FEATURE_LEVEL_MIN);
+        let refusal = |level| {
+            let envelope = Envelope {
+                used_level: level,
+                supported_level: level,
+                cluster_id: 7,
+                from: 2,
+                to: 1,
+                ..Envelope::default()
+            };
+            check_envelope(envelope, &members).err().map(|status| status.message().to_owned())
+        };
+        assert_eq!(refusal(FEATURE_LEVEL_MIN), None);
+        let expected = "member m2 runs a release with feature level 9, and its peers need level 10: restart it";
+        assert!(refusal(9).is_some_and(|text| text.starts_with(expected)));
+        assert!(refusal(FEATURE_LEVEL + 1).is_some_and(|text| text.starts_with("member m1 runs")));
     }
 
     #[test]
@@ -154,7 +194,7 @@ mod tests {
             check(&metadata.into_headers(), &receiver).ok()
         };
         assert_eq!([call(7, 2, 1), call(8, 2, 1), call(7, 3, 1), call(7, 2, 3)], [Some(2), None, None, None]);
-        receiver.set(crate::members::Member { id: 1, ..Default::default() });
+        receiver.set(Member { id: 1, ..Default::default() });
         assert_eq!(call(7, 2, 1), None);
         assert!(check(&HeaderMap::new(), &receiver).is_err());
     }

@@ -19,7 +19,7 @@ const REQUEST_HEADERS: HeaderValue = HeaderValue::from_static(
 );
 const RESPONSE_HEADERS: HeaderValue = HeaderValue::from_static(
     "etag, link, revgate-lease, revgate-revision, retry-after, allow, warning, www-authenticate, accept-encoding, \
-     revgate-advice, revgate-warning",
+     revgate-advice",
 );
 
 /// The permissions that a response grants beyond those of etcd.

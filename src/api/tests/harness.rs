@@ -21,7 +21,6 @@ use crate::{
     members::{Member as Peer, Members},
     metrics::Metrics,
     mvcc::{Store, StoreOptions},
-    proto::revgatepb::command::Request,
     service::{BackgroundTasks, Services},
     watch::{Hub, HubOptions},
 };
@@ -207,10 +206,6 @@ impl Member {
     /// Waits until no watch stream is left.
     pub(super) async fn no_watch_streams(&self) {
         self.until(|metrics| metrics.watch_stream_total.get() == 0).await;
-    }
-
-    pub(super) async fn set_feature_level(&self, level: u64) {
-        self.consensus.propose(fixture::command(Request::FeatureLevelSet(level))).await.unwrap();
     }
 
     /// Waits until the metrics satisfy a condition.

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::harness::Member;
-use crate::{apply::DELETED_KEYS_MAX, lease::LEASES_MAX, members::Feature, metrics::Metrics};
+use crate::{apply::DELETED_KEYS_MAX, lease::LEASES_MAX, metrics::Metrics};
 
 /// Starts a member at the highest feature level.
 pub(super) async fn start() -> Member {
@@ -202,28 +202,6 @@ async fn a_repeated_wait_keeps_its_place() {
     }
     assert_eq!(ask(&member, "PUT", "/lock/job?wait=50ms&claim=c", "c").await, (423, json!("b")));
     assert_eq!(leases(&member).await, 1);
-    member.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_calls_keep_the_hold_after_an_upgrade() {
-    let member = Member::start().await;
-    member.set_feature_level(Feature::Extensions.level() - 1).await;
-    for (method, path, body) in [
-        ("POST", "/kv/n?add=1&ttl=9", ""),
-        ("POST", "/kv", r#"{"do":[{"add":"n","value":1}]}"#),
-        ("PUT", "/lock/a?claim=x", ""),
-    ] {
-        let (status, problem) = ask(&member, method, path, body).await;
-        assert!(status == 400 && problem["detail"].as_str().unwrap().contains("revgate upgrade finish"), "{problem}");
-    }
-    for (method, path, status) in
-        [("PUT", "/kv/a?ttl=9", 201), ("POST", "/kv/n?add=1", 200), ("PUT", "/lock/a?ttl=9", 200)]
-    {
-        assert_eq!(ask(&member, method, path, "").await.0, status, "{path}");
-    }
-    assert_eq!(member.status_of("/upgrade/finish", "").await, 200);
-    assert_eq!(ask(&member, "POST", "/kv/n?add=1&ttl=9", "").await, (200, json!(2)));
     member.stop().await;
 }
 

@@ -11,7 +11,7 @@ async fn responds_with_json_or_text() {
     let answer = member.get("/debug/pipeline").await;
     assert_eq!((answer.status, header(&answer.head, "content-type")), (200, Some("application/json")));
     let report: Value = serde_json::from_str(&answer.body).unwrap();
-    assert_eq!((&report["proposed_index"], &report["revision"]), (&3.into(), &2.into()));
+    assert_eq!((&report["proposed_index"], &report["revision"]), (&4.into(), &2.into()));
     assert_eq!((&report["leader"], &report["is_leader"]), (&"11".into(), &true.into()));
     assert_eq!(report["member"]["puts_total"], 1);
     assert_eq!(report["last_minute"]["respond"]["count"], 1);

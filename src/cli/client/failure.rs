@@ -101,11 +101,6 @@ impl ClientError {
             || LARGE_MESSAGES.iter().any(|start| self.begins_with(start))
     }
 
-    /// Returns true if an older release has refused this parameter. Releases differ in how they begin that text.
-    pub(in crate::cli) fn lacks_parameter(&self, name: &str) -> bool {
-        matches!(self, ClientError::Refused { status: 400, message } if message.contains(&format!("parameter '{name}'")))
-    }
-
     pub(super) fn is_from_store(&self) -> bool {
         self.message().map(without_status).is_some_and(|text| SOURCES.iter().any(|source| text.starts_with(source)))
     }

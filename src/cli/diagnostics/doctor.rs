@@ -25,9 +25,6 @@ use crate::{
 
 /// Exit code if a member could not be reached.
 pub(in crate::cli) const EXIT_UNREACHABLE: u8 = 2;
-/// Verdict for a member that reports neither findings nor checks.
-pub(super) const OLDER_VERDICT: &str =
-    "No problem was found, but not everything was checked (this member runs an older release).";
 /// Longest time to wait for a response that a report has already shown to be unlikely.
 const EXPLAINED_WAIT_MAX: Duration = Duration::from_millis(1_400);
 /// Start of the line that stands for readiness checks that have not ended.
@@ -214,11 +211,6 @@ async fn diagnose(flags: &ClientFlags, endpoint: &str) -> Result<Diagnosis, Clie
             findings.push(not_ready);
         }
     }
-    if findings.is_empty() && report["cluster"].is_null() {
-        verdict += " Only this member was checked, because it runs an older release.";
-    } else if findings.is_empty() && report["cluster"]["checks"].is_null() {
-        verdict = OLDER_VERDICT.into();
-    }
     Ok(Diagnosis { endpoint: endpoint.to_owned(), verdict, findings, report: Some(report) })
 }
 
@@ -284,7 +276,7 @@ fn to_text(diagnosis: &Diagnosis) -> String {
     format!("{}: {}\n{following}{details}{memory}", diagnosis.endpoint, field(&diagnosis.verdict))
 }
 
-/// Lists the checks, the modes and the way back. Members of older releases report none of them.
+/// Lists the checks, the modes and the way back.
 pub(super) fn checks_text(cluster: &ClusterJson) -> String {
     let Some(upgrade) = &cluster.upgrade else { return String::new() };
     let mut text = "\n".to_owned();

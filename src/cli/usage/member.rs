@@ -51,15 +51,13 @@ pub(super) fn name_bytes(text: Option<&str>, base64: Option<&str>) -> Vec<u8> {
     }
 }
 
-/// Explains the error of a member that does not know the route or the parameter that a command needs.
+/// Explains the error of a member that does not know the route that a command needs.
 pub(super) fn explained(command: &str, error: ClientError) -> CommandError {
-    match &error {
-        ClientError::Refused { status: 404, .. } => {}
-        error if error.lacks_parameter("usage") => {}
-        _ => return error.into(),
+    if !matches!(error, ClientError::Refused { status: 404, .. }) {
+        return error.into();
     }
     CommandError::Failed(format!(
-        "the member does not support revgate {command}: it is an etcd or an older revgate, or --endpoint is not its \
-         client URL. To see what fills a snapshot of it, run: revgate inspect FILE"
+        "the member does not support revgate {command}: it is an etcd, or --endpoint is not its client URL. \
+         To see what fills a snapshot of it, run: revgate inspect FILE"
     ))
 }

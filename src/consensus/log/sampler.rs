@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use super::log_store::{LogStore, Shared};
-use crate::proto::privatepb::EntrySample;
+use crate::proto::peerpb::EntrySample;
 
 /// Takes samples of the log, without keeping it open.
 #[derive(Clone)]

@@ -125,7 +125,7 @@ impl AppendStream {
             let (sender, mut receiver) = mpsc::unbounded_channel();
             let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
             let samples = self.sampler.samples(request.previous.unwrap_or_default().index);
-            (sender, self.peer.transport.replicate_with_samples(self.peer.id, samples, requests.boxed()))
+            (sender, self.peer.transport.append(self.peer.id, samples, requests.boxed()))
         });
         let last_index = request.previous.unwrap_or_default().index + request.entries.len() as u64;
         // A request that only commits needs no response.

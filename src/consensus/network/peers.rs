@@ -30,8 +30,6 @@ const RESTART_ELECTION_TIMEOUTS: u32 = 10;
 const CALL_ELECTION_TIMEOUTS: u32 = 2;
 /// Time limit for a request that waits for a disk or for a quorum, in election timeouts.
 pub(in crate::consensus) const SLOW_CALL_ELECTION_TIMEOUTS: u32 = 4;
-/// Time limit for a transfer to a member of feature level 2, which does not report its progress.
-const UNREPORTED_TRANSFER_MAX: Duration = Duration::from_secs(60);
 
 /// The other members. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -211,15 +209,14 @@ impl Peer {
                 (Request::ReceivedBytes(pb::Empty {}), SLOW_CALL_ELECTION_TIMEOUTS * self.election_timeout);
             let request = pb::ControlRequest { request: Some(request) };
             let (asked_at, bytes) = (Instant::now(), request.encoded_len());
-            let patience = match self.wait_for_control(limit, bytes, self.transport.control(self.id, request)).await {
+            match self.wait_for_control(limit, bytes, self.transport.control(self.id, request)).await {
                 Ok(Response::ReceivedBytes(bytes)) if received.replace(bytes) != Some(bytes) => {
                     advanced_at = Instant::now();
                     continue;
                 }
-                Ok(Response::ReceivedBytes(_)) => patience,
-                Ok(_) => patience.max(UNREPORTED_TRANSFER_MAX),
+                Ok(_) => {}
                 Err(error) => break error,
-            };
+            }
             if asked_at >= advanced_at + patience {
                 break PeerError::Unknown(format!("no progress within {patience:?}"));
             }

@@ -17,7 +17,7 @@ use crate::{
     consensus::types::snapshot_meta,
     disk::{self, Disk, File, OpenMode},
     mvcc::{ArrivingKeys, Store, buckets},
-    proto::{peerpb::SnapshotChunk, privatepb::PackedChunk},
+    proto::{peerpb::PackedChunk, peerpb::SnapshotChunk},
     sha256::Sha256,
     space::Lack,
 };
@@ -42,8 +42,7 @@ struct Transfer {
     pacer: disk::Pacer,
     received_bytes: u64,
     sha256: Sha256,
-    /// `None` if the leader sends plain chunks.
-    decompressor: Option<Decompressor>,
+    decompressor: Decompressor,
     /// `None` if the file must be read after the transfer.
     keys: Option<ArrivingKeys>,
     /// Time of the last progress message.
@@ -53,13 +52,8 @@ struct Transfer {
 impl Transfer {
     /// Returns the part of the file in the next chunk, and the leaves of bucket `key` that begin in it.
     fn unpack(&mut self, data: &Bytes) -> io::Result<(Bytes, Vec<u64>)> {
-        // A data file begins with a zero, and a packed chunk does not.
-        if self.received_bytes == 0 && data.first() == Some(&0) {
-            (self.decompressor, self.keys) = (None, None);
-        }
-        let Some(decompressor) = &mut self.decompressor else { return Ok((data.clone(), Vec::new())) };
         let PackedChunk { data, is_compressed, leaves } = PackedChunk::decode(data.clone())?;
-        let part = if is_compressed { decompressor.decompress(&data, LARGE_CHUNK_BYTES)?.into() } else { data };
+        let part = if is_compressed { self.decompressor.decompress(&data, LARGE_CHUNK_BYTES)?.into() } else { data };
         Ok((part, leaves))
     }
 
@@ -158,7 +152,7 @@ impl SnapshotReceiver {
             pacer: disk::Pacer::default(),
             received_bytes: 0,
             sha256: Sha256::new(),
-            decompressor: Some(Decompressor::default()),
+            decompressor: Decompressor::default(),
             keys: Some(ArrivingKeys::new(self.store.memory())),
             reported_at: None,
         })

@@ -24,14 +24,8 @@ use crate::{
         },
         types::Vote,
     },
-    members::Feature,
     mvcc::FileSnapshot,
-    proto::{
-        peerpb::{
-            Empty, SnapshotChunk, control_request::Request, control_response::Response, snapshot_response::Outcome,
-        },
-        privatepb::PackedChunk,
-    },
+    proto::peerpb::{PackedChunk, SnapshotChunk, snapshot_response::Outcome},
     sha256::Sha256,
 };
 
@@ -90,8 +84,7 @@ async fn send_chunks(
     mut outcome: Option<Outcome>,
 ) -> io::Result<(Vote, usize)> {
     let (mut bytes, mut sent_bytes, mut is_complete) = (SMALL_CHUNK_BYTES, 0, false);
-    let is_packed = reads_packed_chunks(peer).await?;
-    let mut reader = disk_thread.run(move || ChunkReader::new(file, offer, is_packed)?.advance(bytes)).await?;
+    let mut reader = disk_thread.run(move || ChunkReader::new(file, offer)?.advance(bytes)).await?;
     loop {
         match outcome {
             Some(Outcome::Stored(_)) if !is_complete => {}
@@ -132,27 +125,20 @@ fn time_limit(chunk: &SnapshotChunk) -> Duration {
     INSTALL_WAIT_MAX + Duration::from_secs(chunk.total_bytes / CHECKED_BYTES_PER_SECOND_MIN)
 }
 
-/// Returns true if the member can read packed chunks. That needs no feature level, because they are not stored.
-async fn reads_packed_chunks(peer: &Peer) -> io::Result<bool> {
-    let response = peer.call_slow(Request::FeatureLevel(Empty {})).await.map_err(io::Error::other)?;
-    Ok(matches!(response, Response::FeatureLevel(level) if level >= Feature::Compression.level()))
-}
-
 struct ChunkReader {
     file: FileSnapshot,
     chunk: SnapshotChunk,
     /// Position of the next chunk in the file.
     offset: u64,
     sha256: Sha256,
-    /// `None` for a member that reads only plain chunks.
-    packer: Option<Packer>,
+    leaves: LeafPages,
+    compressor: Compressor,
 }
 
 impl ChunkReader {
-    fn new(file: FileSnapshot, offer: SnapshotChunk, is_packed: bool) -> io::Result<ChunkReader> {
-        let leaves = is_packed.then(|| file.key_leaves()).transpose().map_err(io::Error::other)?;
-        let packer = leaves.map(|leaves| Packer { leaves, compressor: Compressor::default() });
-        Ok(ChunkReader { file, chunk: offer, offset: 0, sha256: Sha256::new(), packer })
+    fn new(file: FileSnapshot, offer: SnapshotChunk) -> io::Result<ChunkReader> {
+        let (leaves, compressor) = (file.key_leaves().map_err(io::Error::other)?, Compressor::default());
+        Ok(ChunkReader { file, chunk: offer, offset: 0, sha256: Sha256::new(), leaves, compressor })
     }
 
     /// Replaces the chunk with the next one.
@@ -161,10 +147,7 @@ impl ChunkReader {
         let read = self.file.read(self.offset, &mut part).map_err(io::Error::other)?;
         part.truncate(read);
         self.chunk.offset = self.offset;
-        self.chunk.data = match &mut self.packer {
-            Some(packer) => packer.pack(self.offset, part),
-            None => part.into(),
-        };
+        self.chunk.data = self.pack(part);
         self.offset += read as u64;
         self.sha256.update(&self.chunk.data);
         if read < bytes {
@@ -172,16 +155,9 @@ impl ChunkReader {
         }
         Ok(self)
     }
-}
 
-struct Packer {
-    leaves: LeafPages,
-    compressor: Compressor,
-}
-
-impl Packer {
-    fn pack(&mut self, offset: u64, part: Vec<u8>) -> Bytes {
-        let leaves = self.leaves.within(offset, part.len() as u64);
+    fn pack(&mut self, part: Vec<u8>) -> Bytes {
+        let leaves = self.leaves.within(self.offset, part.len() as u64);
         let frame = compression::may_shrink(&part).then(|| self.compressor.compress(&part)).flatten();
         let is_compressed = frame.is_some();
         PackedChunk { data: frame.unwrap_or(part).into(), is_compressed, leaves }.encode_to_vec().into()

@@ -8,7 +8,6 @@ use super::{
 use crate::{
     features::Failure,
     member::{Core, WorkKind},
-    members::Feature,
     mvcc::{Past, Position, Store, buckets},
     sort,
 };
@@ -33,9 +32,9 @@ impl Search<'_> {
     pub(super) async fn run(&self) -> Result<(Session, Position), Failure> {
         let (core, bucket) = (self.core, &self.writer.bucket);
         let (store, term) = (&core.admit(WorkKind::BackUp)?.store, core.consensus.elected_term());
-        // Listed first, so that a wrong URL does not end the way back after an upgrade.
+        // A timeline needs the lineage, and the times of the revisions.
+        core.reach_min_level().await?;
         let folders = bucket.timelines().await?;
-        core.require(Feature::Backup, "--backup-url").await?;
         let (lineage, mut survey, mut branches) = (core.members.lineage().id, Survey::default(), Vec::new());
         survey.refresh(bucket, &Vec::from_iter(folders.iter().copied().filter(|own| own.lineage == lineage))).await?;
         let timelines = sort::set(folders.iter().chain(survey.newest.keys()).copied());

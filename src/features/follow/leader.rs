@@ -16,7 +16,6 @@ use super::{
 use crate::{
     client::Backoff,
     member::{Core, Mode, WorkKind},
-    members::Feature,
     proto::revgatepb::follow_request::Step,
 };
 
@@ -170,7 +169,7 @@ impl Follower<'_> {
             return pending().await;
         }
         self.core.enter(WorkKind::Import).await?;
-        self.core.require(Feature::Following, "--follow").await?;
+        self.core.reach_min_level().await?;
         if let Mode::AwaitingCopy | Mode::Copying = self.core.mode() {
             return Ok(());
         }

@@ -30,7 +30,7 @@ pub(crate) use self::{
 };
 use crate::{
     member::{Core, spawn_blocking},
-    proto::{etcdserverpb::AlarmType, privatepb::PastResponse},
+    proto::{etcdserverpb::AlarmType, peerpb::PastResponse},
     sync::Mutex,
 };
 
@@ -45,7 +45,7 @@ const OTHER_ENTRIES: &str = "the majority has applied other log entries than thi
 /// may only be slow, or restarting.
 const DISPUTES_MAX: u32 = 3;
 /// Number of comparisons with a quorum, but without a result, after which a starting member serves anyway. The others
-/// may run an older version.
+/// may no longer have a digest of the same entry.
 const START_ATTEMPTS_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Interval between the log messages about a repair that waits.

@@ -17,7 +17,7 @@ use crate::{
     mvcc::{KeyRange, LogPosition},
     proto::{
         peerpb::Position,
-        privatepb::{EntrySample, LastChanges, PastRequest, PastResponse},
+        peerpb::{EntrySample, LastChanges, PastRequest, PastResponse},
     },
 };
 

@@ -22,15 +22,11 @@ pub(super) async fn find(core: &Core) -> Result<u64, String> {
     if consensus.status().leader == 0 {
         drop(consensus.catch_up().await);
     }
-    let report = match consensus.ask_leader(Request::Report(Empty {})).await.ok_or_else(no_majority)? {
-        Response::Report(report) => Some(report),
-        // An older release has no report.
-        _ => None,
+    let Some(Response::Report(report)) = consensus.ask_leader(Request::Report(Empty {})).await else {
+        return Err(no_majority());
     };
     let (leader, current) = (consensus.status().leader, consensus.membership().ok_or_else(no_majority)?);
-    let follows = |id: u64| {
-        report.as_ref().is_none_or(|report| report.followers.iter().any(|each| each.id == id && each.is_reachable))
-    };
+    let follows = |id: u64| report.followers.iter().any(|each| each.id == id && each.is_reachable);
     let mut learners =
         current.members.iter().filter(|(id, added)| added.is_auto_promoted && !current.voters.contains(id));
     if learners.any(|(id, _)| *id != local && follows(*id)) {
@@ -44,5 +40,5 @@ pub(super) async fn find(core: &Core) -> Result<u64, String> {
     if intact <= current.voters.len() / 2 {
         return Err(no_majority());
     }
-    Ok(report.map_or(0, |report| report.size_bytes))
+    Ok(report.size_bytes)
 }

@@ -19,7 +19,6 @@ use crate::{
     auth::KeyPermissions,
     error::ApiError,
     member::{Caller, Core, UnaryResponse, WorkKind, audit::AuditedChange},
-    members::Feature,
     mvcc::{KeyRange, prefix_end},
     proto::revgatepb::{QuotaSetRequest, command::Request},
     sort,
@@ -124,13 +123,11 @@ impl UsageService {
         // The permissions and the quotas of this member may be outdated.
         self.core.confirm(WorkKind::ChangeQuotas).await?;
         self.core.require_admin(caller)?;
-        // A request that fails must not raise the feature level.
         match quota {
             Some(quota) => quota.validate(&prefix).map_err(ApiError::Malformed)?,
             None if self.core.members.quotas.list(&prefix).iter().any(|rule| rule.prefix == prefix) => {}
             None => return Err(ApiError::NoSuchPath(": the prefix has no quota".into())),
         }
-        self.core.require(Feature::QuotaChanges, "a change of a quota").await?;
         let change = AuditedChange::of_quota(&self.core, caller, &prefix, quota.is_some());
         let request = Request::QuotaSet(QuotaSetRequest { prefix, limits: quota.map(Quota::into) });
         let outcome = Box::pin(self.core.propose(caller, request)).await;

@@ -10,7 +10,7 @@ use crate::{
     features::repair::{Past, describe_contents},
     members::Lineage,
     mvcc::{self, LogPosition},
-    proto::privatepb::LastChanges,
+    proto::peerpb::LastChanges,
     server::layout::{DB_FILE, MEMBER_DIR, WAL_DIR},
     wal::Wal,
 };

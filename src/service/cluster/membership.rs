@@ -126,7 +126,6 @@ impl Membership {
         } else if draft.members.len() - voters > self.core.settings.peers.learners_max {
             return Err(ApiError::TooManyLearners);
         }
-        self.allow_changes(replaced).await?;
         self.core.commit_membership(draft).await?;
         let replaced = replaced.map(|id| format!("{id:x}"));
         tracing::info!(member = format!("{id:x}"), peer_urls = ?member.peer_urls, replaced, "added a learner");
@@ -161,7 +160,6 @@ impl Membership {
             }
             checked => checked?,
         }
-        self.allow_changes(Some(id)).await?;
         if id == members.local_id() {
             self.core.consensus.resign("the member is being removed").await;
             return Err(ApiError::NotLeader);
@@ -220,7 +218,7 @@ impl Membership {
             return Err(refused("another member is still receiving its data"));
         }
         if !self.core.members.allows(Feature::Lineage) {
-            // At this level, the alarm would refuse the commands that the new member needs.
+            // A CORRUPT alarm keeps an old store at its level, at which it refuses the commands that the new member needs.
             self.remove_from(&mut self.draft()?, former.id).await?;
             disarm_corrupt_alarms(&self.core, |_| true).await;
         }
@@ -269,13 +267,9 @@ impl Membership {
 
     /// Checks that a request comes from the process at its peer URL, and not from a copy.
     async fn check_claim(&self, request: &pb::JoinRequest) -> Result<(), ApiError> {
-        // Older releases cannot prove this.
-        if request.incarnation == 0 {
-            return Ok(());
-        }
         let claim = self.core.consensus.claim_at(checked_peer_urls(&request.peer_urls)?);
         let problem = match timeout(CLAIM_ELECTION_TIMEOUTS * self.core.settings.election_timeout, claim).await {
-            Ok(Ok(claim)) if claim.is_none_or(|claim| claim == request.incarnation) => return Ok(()),
+            Ok(Ok(claim)) if claim == request.incarnation => return Ok(()),
             Ok(Ok(_)) => "another process is running with the same peer URL".to_owned(),
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no response".to_owned(),
@@ -304,16 +298,6 @@ impl Membership {
         let is_healthy = async |id: &u64| *id == members.local_id() || consensus.is_up_to_date(*id).await;
         let healthy = join_all(voters.iter().map(&is_healthy)).await.into_iter().filter(|is_healthy| *is_healthy);
         if healthy.count() > voters.len() / 2 { Ok(()) } else { Err(ApiError::UnhealthyCluster) }
-    }
-
-    /// Raises the feature level if a change of the membership needs that. A single member always raises it, because its
-    /// log may contain commands of the highest level.
-    async fn allow_changes(&self, leaving: Option<u64>) -> Result<(), ApiError> {
-        let members = &self.core.members;
-        if members.allows(Feature::MembershipChanges) && !members.is_alone() {
-            return Ok(());
-        }
-        self.core.raise_level(Feature::MembershipChanges.level(), leaving, "a change of the members").await
     }
 }
 

@@ -11,8 +11,10 @@ use crate::{
     member::{Caller, Core, WorkKind},
     proto::{
         peerpb as pb,
-        peerpb::{control_request::Request, control_response::Response, membership_request::Change},
-        privatepb::{EntrySample, PastRequest, PastResponse},
+        peerpb::{
+            EntrySample, PastRequest, PastResponse, control_request::Request, control_response::Response,
+            membership_request::Change,
+        },
     },
     service::auth::AuthService,
 };

@@ -91,7 +91,7 @@ impl LeaseService {
 }
 
 impl KeptLease {
-    /// Prepares a lease. Only one that `is_owned` can be taken over, which needs feature level 9.
+    /// Prepares a lease. Only one that `is_owned` can be taken over, which needs extensions.
     pub(in crate::service) fn new(
         service: &LeaseService,
         caller: &Caller,

@@ -211,7 +211,7 @@ impl Cluster {
         join_all(txns.map(&write)).await.into_iter().try_for_each(|result| result.map(drop)).map(|()| lease)
     }
 
-    /// Crashes a member while more keys are deleted than one command of feature level 2 may delete.
+    /// Crashes a member while more keys are deleted than one step may delete.
     pub(super) async fn crash_during_deletion(&self, is_revocation: bool) {
         let is_raised = |leader: &Arc<Member>| leader.state.members.feature_level() == FEATURE_LEVEL;
         let leader = self.run_until("the feature level is raised", || self.leader().filter(is_raised)).await;

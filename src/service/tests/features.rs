@@ -10,6 +10,7 @@ use super::{
     backup::catch_up,
     clients::{hold_leases, next_member, use_key},
     cluster::{Cluster, ELECTION_TIMEOUT, Member, seeds, simulate},
+    network::INCARNATION,
     random::hash_history,
     stack::{Stack, backup, follow},
 };
@@ -134,7 +135,8 @@ impl Run {
         *cluster.damaged.lock() = None;
         let new = self.achieve("the repair", |member| async move {
             let repair = Some(Repair { cluster_id: member.state.members.cluster_id(), may_rejoin: false });
-            let request = JoinRequest { peer_urls: vec![format!("http://m{id}:1")], repair, ..Default::default() };
+            let peer_urls = vec![format!("http://m{id}:1")];
+            let request = JoinRequest { peer_urls, repair, incarnation: INCARNATION, ..Default::default() };
             match member.services.peer.join(request).await.response {
                 Some(Response::Membership(ids)) => Ok(ids.member_id),
                 other => Err(ApiError::Internal(format!("{other:?}"))),

@@ -99,6 +99,8 @@ fn a_full_follower_keeps_the_entries_of_a_member_that_restarts() {
 #[test]
 fn a_member_forgets_an_entry_that_did_not_fit_and_never_returns() {
     scenario(1, async |cluster, member, _| {
+        // The write must be refused, and not wait for a compaction.
+        member.state.members.set_compacts_by_default(false);
         let lack = Lack { bytes: 1, reason: "an import of a lost etcd".into(), is_for_log: false };
         for _ in 0..10 {
             member.consensus.space().set_lack(Some(lack.clone()));

@@ -109,7 +109,10 @@ fn members_compare_their_settings() {
         })
         .await;
         // A leader without a recipient would also refuse to upload.
-        cluster.settle().await.consensus.transfer_leadership(2).await.unwrap();
+        let leader = cluster.settle().await;
+        if leader.id != 2 {
+            leader.consensus.transfer_leadership(2).await.unwrap();
+        }
         cluster.warm_up().await;
         assert_eq!(
             cluster.open_checks().await,
@@ -138,9 +141,7 @@ fn a_wrong_clock_is_named_but_a_slow_network_is_not() {
         assert_eq!(cluster.open_checks().await, [""; 0]);
 
         cluster.repair().await;
-        cluster.network.lock().old_members.insert(3, 7);
-        assert!(
-            cluster.open_checks().await.contains(&"clocks not_checked: 3: no response, or an older release".into())
-        );
+        cluster.crash(3).await;
+        assert!(cluster.open_checks().await.contains(&"clocks not_checked: 3: no response".into()));
     });
 }

@@ -9,8 +9,12 @@ use super::{
     scenarios::scenario,
 };
 use crate::{
-    proto::{etcdserverpb as pb, peerpb, privatepb::EntrySample},
-    service::Caller,
+    apply::fixture,
+    proto::{
+        etcdserverpb as pb,
+        peerpb::{self, EntrySample},
+        revgatepb::command::Request,
+    },
 };
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -134,7 +138,9 @@ fn another_entry_at_the_same_position_stops_a_follower() {
             let follower = cluster.member(leader.id % 3 + 1).unwrap();
             let has_level = || (has_lineage == (follower.state.members.lineage().id != 0)).then_some(());
             cluster.run_until("the feature level", has_level).await;
-            leader.put("key", "new").await.unwrap();
+            let put = pb::PutRequest { key: "key".into(), ..Default::default() };
+            // A write of a client would need the minimum level.
+            leader.consensus.propose(fixture::command(Request::Put(put))).await.unwrap();
             cluster.settle().await;
             cluster.isolate(follower.id);
             *cluster.damaged.lock() = Some(follower.id);
@@ -178,7 +184,7 @@ fn without_a_lineage_another_entry_stops_a_follower_only_if_clients_have_stored_
             let leader = cluster.run_until("a leader", || cluster.leader()).await;
             let follower = cluster.member(leader.id % 3 + 1).unwrap();
             let request = pb::AuthRoleAddRequest { name: role.into() };
-            leader.call(leader.services.auth.role_add(&Caller::default(), request)).await.unwrap();
+            leader.consensus.propose(fixture::command(Request::AuthRoleAdd(request))).await.unwrap();
             cluster.run_until("the role", || follower.state.auth.role_names().pop()).await;
             assert_eq!((follower.state.store.revision(), follower.state.members.lineage().id), (1, 0));
             cluster.isolate(follower.id);

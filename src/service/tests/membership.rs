@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 use tokio::{task::JoinHandle, time::Instant};
 
 use super::{
-    cluster::{Cluster, ELECTION_TIMEOUT, Member, simulate},
+    cluster::{Cluster, ELECTION_TIMEOUT, Member},
+    network::INCARNATION,
     scenarios::scenario,
 };
 use crate::{
     consensus::sim::spawn,
     error::ApiError,
-    members::FEATURE_LEVEL,
     proto::{
         etcdserverpb as pb,
         peerpb::{JoinRequest, control_request::Request, control_response::Response},
@@ -44,7 +44,7 @@ impl Member {
     async fn join_as(&self, id: u64, token: &str) -> Result<u64, String> {
         let request = JoinRequest {
             repair: None,
-            incarnation: 0,
+            incarnation: INCARNATION,
             name: id.to_string(),
             peer_urls: vec![format!("http://m{id}:1")],
             cluster_token: token.into(),
@@ -250,25 +250,6 @@ fn a_forced_member_keeps_entries_that_it_has_not_applied() {
         assert_eq!(cluster.restart_all().await.get("key", false).await.unwrap().1, "acknowledged");
         cluster.start_new(cluster.restart_all().await.add(false).await.unwrap()).await;
         cluster.wait_for_voters(2).await;
-    });
-}
-
-#[test]
-fn a_change_waits_until_all_members_support_it() {
-    simulate(1, async {
-        let cluster = Cluster::start(3, None).await;
-        cluster.network.lock().old_members.extend([1, 2, 3].map(|id| (id, 1)));
-        let leader = cluster.settle().await;
-        cluster.network.lock().old_members = [(leader.id % 3 + 1, 1)].into();
-        cluster.run_for(3 * ELECTION_TIMEOUT).await;
-        assert!(leader.add(false).await.unwrap_err().to_string().contains("runs an older version"));
-        assert_eq!(leader.state.members.feature_level(), 1);
-        cluster.network.lock().old_members.clear();
-        cluster
-            .run_until("the level is raised", || (leader.state.members.feature_level() == FEATURE_LEVEL).then_some(()))
-            .await;
-        leader.add(false).await.unwrap();
-        cluster.finish().await;
     });
 }
 

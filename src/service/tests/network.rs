@@ -16,17 +16,16 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    consensus::{HintedResponse, PeerCall, PeerError, Transport, refusal, sim::spawn},
-    error::ApiError,
-    proto::{
-        peerpb::{self as pb, control_request::Request, control_response::Response},
-        privatepb::EntrySample,
-    },
+    consensus::{HintedResponse, PeerCall, PeerError, Transport, sim::spawn},
+    proto::peerpb::{self as pb, EntrySample, control_request::Request, control_response::Response},
     service::PeerService,
 };
 
 /// Time for which one connection occupies a link before the next one may send.
 const PACKET_TIME: Duration = Duration::from_millis(50);
+
+/// The incarnation that each process claims.
+pub(super) const INCARNATION: u64 = 1;
 
 #[derive(Debug, Default)]
 pub(super) struct Network {
@@ -46,8 +45,10 @@ pub(super) struct Network {
     /// Bytes that have passed each limited link, except those of small control messages.
     pub(super) transferred: BTreeMap<(u64, u64), u64>,
     pub(super) loss_percent: u32,
-    /// Members that respond like an older version, with its feature level.
+    /// Members that report a lower feature level than that of this release, and that level.
     pub(super) old_members: BTreeMap<u64, u64>,
+    /// Members behind a proxy, which passes only gRPC.
+    pub(super) proxied: BTreeSet<u64>,
     /// True to report lost responses as requests that were not sent. Used to test the checks of the simulation.
     pub(super) hides_unknown_outcomes: bool,
     /// True to tell a leader its own term in place of that of a follower. Also used to test the checks.
@@ -64,12 +65,9 @@ pub(super) struct Network {
 impl Network {
     /// Returns the response of a transport, or of an older version, if `request` does not reach the service.
     fn intercept(&self, from: u64, to: u64, request: Option<&Request>) -> Option<Response> {
-        match (request?, self.old_members.get(&to)) {
-            (Request::FeatureLevel(_), Some(level @ 2..)) => Some(Response::FeatureLevel(*level)),
-            (Request::FeatureLevel(_) | Request::Renewal(_) | Request::ReceivedBytes(_), Some(_)) => {
-                Some(refusal(ApiError::UnknownMethod))
-            }
-            (Request::ReceivedBytes(_), None) => {
+        match request? {
+            Request::FeatureLevel(_) => self.old_members.get(&to).copied().map(Response::FeatureLevel),
+            Request::ReceivedBytes(_) => {
                 Some(Response::ReceivedBytes(self.transferred.get(&(from, to)).copied().unwrap_or(0)))
             }
             _ => None,
@@ -107,7 +105,7 @@ fn reset() -> PeerError {
 
 impl Endpoint {
     fn has_frames(&self, to: u64) -> bool {
-        [self.id, to].iter().all(|id| !self.network.lock().old_members.contains_key(id))
+        [self.id, to].iter().all(|id| !self.network.lock().proxied.contains(id))
     }
 
     fn connect(&self, to: u64) -> Result<(PeerService, CancellationToken), PeerError> {
@@ -188,14 +186,6 @@ impl Transport for Endpoint {
     fn append(
         &self,
         to: u64,
-        requests: BoxStream<'static, pb::AppendRequest>,
-    ) -> BoxStream<'static, Result<pb::AppendResponse, PeerError>> {
-        self.replicate_with_samples(to, Vec::new(), requests).map(|result| result.map(|(response, _)| response)).boxed()
-    }
-
-    fn replicate_with_samples(
-        &self,
-        to: u64,
         samples: Vec<EntrySample>,
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
@@ -247,16 +237,18 @@ impl Transport for Endpoint {
     }
 
     fn clock(&self, to: u64) -> PeerCall<u64> {
-        let is_old = self.network.lock().old_members.contains_key(&to);
-        let call = self.call(to, 0, async |service| service.unix_millis());
-        call.map(move |millis| if is_old { Err(reset()) } else { millis }).boxed()
+        self.call(to, 0, async |service| service.unix_millis())
     }
 
     fn profile(&self, to: u64) -> PeerCall<Vec<u8>> {
-        let is_old = self.network.lock().old_members.contains_key(&to);
-        let call = self.call(to, 0, async |service| service.profile().await);
-        call.map(move |profile| if is_old { Err(reset()) } else { profile }).boxed()
+        self.call(to, 0, async |service| service.profile().await)
     }
+
+    fn claim(&self, _: Vec<String>) -> PeerCall<u64> {
+        std::future::ready(Ok(INCARNATION)).boxed()
+    }
+
+    fn reconnect(&self, _: u64) {}
 
     fn snapshot(&self, to: u64, chunk: pb::SnapshotChunk) -> PeerCall<pb::SnapshotResponse> {
         let network = Arc::clone(&self.network);

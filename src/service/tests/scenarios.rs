@@ -376,16 +376,17 @@ fn the_leader_refuses_an_unknown_command() {
 fn a_follower_refuses_a_damaged_snapshot() {
     scenario(3, async |_, leader, followers| {
         use sha2::{Digest as _, Sha256};
-        let (term, plain) = (leader.consensus.term(), vec![0; 20_000]);
+        let term = leader.consensus.term();
+        let plain = peerpb::PackedChunk { data: vec![0; 20_000].into(), ..Default::default() }.encode_to_vec();
         let packed = |bytes: usize, flipped: u8| {
             let mut frame = crate::compression::Compressor::default().compress(&vec![7; bytes]).unwrap();
             *frame.last_mut().unwrap() ^= flipped;
-            crate::proto::privatepb::PackedChunk { data: frame.into(), is_compressed: true, leaves: vec![u64::MAX] }
-                .encode_to_vec()
+            peerpb::PackedChunk { data: frame.into(), is_compressed: true, leaves: vec![u64::MAX] }.encode_to_vec()
         };
         for (data, is_hashed, symptom) in [
             (plain.clone(), false, "SHA-256"),
             (plain, true, "incoming-"),
+            (vec![0; 20_000], true, "failed to decode"),
             (packed(20_000, 0), false, "SHA-256"),
             (packed(20_000, 0), true, "incoming-"),
             (packed(20_000, 1), true, "compressed data is damaged"),

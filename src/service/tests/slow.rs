@@ -185,10 +185,10 @@ fn a_late_heartbeat_response_does_not_confirm_a_read() {
 
 #[test]
 fn a_large_entry_passes_a_slow_link_once() {
-    for is_old in [false, true] {
+    for is_proxied in [false, true] {
         scenario(3, async move |cluster, leader, followers| {
-            if is_old {
-                cluster.network.lock().old_members.extend(followers.iter().map(|follower| (follower.id, 2)));
+            if is_proxied {
+                cluster.network.lock().proxied.extend(followers.iter().map(|follower| follower.id));
             }
             cluster.put_large_value(leader.id, LARGE_VALUE_BYTES).await;
             let transferred = cluster.network.lock().transferred[&(leader.id, followers[0].id)] as usize;
@@ -225,15 +225,6 @@ fn a_lagging_follower_renews_a_lease_at_once() {
             }
         };
         tokio::join!(cluster.let_lag(follower.id), renew);
-    });
-}
-
-#[test]
-fn a_follower_renews_a_lease_at_a_leader_of_the_previous_version() {
-    scenario(3, async |cluster, leader, followers| {
-        cluster.network.lock().old_members.insert(leader.id, 2);
-        let lease = leader.grant().await.unwrap();
-        assert_eq!((followers[0].renew(lease).await, followers[0].renew(lease - 1).await), (Ok(true), Ok(false)));
     });
 }
 
@@ -281,40 +272,6 @@ fn a_large_deletion_is_all_or_nothing() {
 }
 
 #[test]
-fn a_large_deletion_takes_one_revision_once_all_members_are_upgraded() {
-    simulate(1, async {
-        let cluster = Cluster::start(3, None).await;
-        cluster.network.lock().old_members.extend([1, 2, 3].map(|id| (id, 2)));
-        let leader = cluster.settle().await;
-        for revisions in [3, 1] {
-            cluster.run_for(3 * ELECTION_TIMEOUT).await;
-            let lease = Cluster::fill_lease(&leader, 3 * DELETED_KEYS_MAX).await.unwrap();
-            let before = leader.state.store.revision();
-            leader.revoke(lease).await.unwrap();
-            assert_eq!(leader.state.store.revision(), before + revisions);
-            cluster.network.lock().old_members.clear();
-            leader.services.features.upgrade.finish(&Caller::default()).await.unwrap();
-        }
-        cluster.finish().await;
-    });
-}
-
-#[test]
-fn a_revocation_in_parts_succeeds_if_the_leader_deletes_the_last_part() {
-    simulate(1, async {
-        let cluster = Cluster::start(3, None).await;
-        cluster.network.lock().old_members.extend([1, 2, 3].map(|id| (id, 2)));
-        let leader = cluster.settle().await;
-        let follower = cluster.member(leader.id % 3 + 1).unwrap();
-        let lease = Cluster::fill_lease(&leader, 3 * DELETED_KEYS_MAX).await.unwrap();
-        cluster.network.lock().delays.insert(follower.id, SLOW);
-        assert_eq!(follower.revoke(lease).await, Ok(()));
-        assert_eq!(follower.revoke(lease).await, Err(ApiError::LeaseNotFound));
-        cluster.finish().await;
-    });
-}
-
-#[test]
 fn a_revocation_that_would_exhaust_the_memory_is_refused_unless_the_lease_has_expired() {
     scenario(1, async |_, leader, _| {
         let keys = 3 * DELETED_KEYS_MAX;
@@ -333,17 +290,6 @@ fn a_revocation_that_would_exhaust_the_memory_is_refused_unless_the_lease_has_ex
         assert_eq!(leader.state.lessor.key_count(id), keys - DELETED_KEYS_MAX);
         core.propose(&Caller::default(), revoke()).await.unwrap();
         assert!(!leader.state.lessor.contains(id));
-    });
-}
-
-#[test]
-fn the_first_leader_raises_the_feature_level_at_once() {
-    simulate(1, async {
-        let cluster = Cluster::start(3, None).await;
-        let leader = cluster.run_until("a leader", || cluster.leader()).await;
-        let is_raised = || (leader.state.members.feature_level() == crate::members::FEATURE_LEVEL).then_some(());
-        cluster.run_within(ELECTION_TIMEOUT / 4, "the level is raised", is_raised).await;
-        cluster.finish().await;
     });
 }
 

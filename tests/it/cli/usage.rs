@@ -220,16 +220,14 @@ fn top_redraws_a_terminal_and_outlasts_an_unavailable_member() {
 fn a_member_without_the_routes_is_named_as_the_cause() {
     let (_dir, server) = server();
     let missing = || (404, "404 page not found".to_owned());
-    let unknown = json!({ "detail": "There is no parameter 'usage' here: use limit." });
     for (line, responses) in [
         ("du", vec![missing()]),
-        ("du", vec![(400, unknown.to_string())]),
         ("top", vec![missing()]),
         ("quota ls", vec![missing()]),
         ("quota set a/ --keys 1", vec![missing()]),
         ("quota rm a/", vec![missing(), missing()]),
     ] {
         let member = Mock::start(responses);
-        assert_reports(&server, &format!("{line} --endpoint {}", member.url), 2, "an etcd or an older revgate");
+        assert_reports(&server, &format!("{line} --endpoint {}", member.url), 2, "it is an etcd");
     }
 }

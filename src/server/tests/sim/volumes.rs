@@ -390,15 +390,14 @@ fn the_volumes_of_the_data_and_of_the_log_can_arrive_in_any_order() {
 }
 
 #[test]
-fn volumes_return_to_an_empty_cluster_that_has_no_lineage_yet() {
+fn volumes_return_to_an_empty_cluster_of_which_one_member_has_missed_the_lineage() {
     with_cluster(1, 3, async |cluster| {
         cluster.start_without_volumes(&cluster.machines).await;
         let has_log = |machine: &Arc<Machine>| Wal::exists(&RealDisk, &machine.dir().join("member/wal")).unwrap();
         cluster.wait("a new cluster", || cluster.machines.iter().all(has_log)).await;
-        // The feature level rises only while all members respond.
         cluster.machines[0].kill().await;
         sleep(5 * SECOND).await;
-        assert_eq!(cluster.leader().unwrap().running().unwrap().state.members.lineage().id, 0);
+        assert_ne!(cluster.leader().unwrap().running().unwrap().state.members.lineage().id, 0);
         for machine in &cluster.machines {
             machine.mount(false).await;
         }

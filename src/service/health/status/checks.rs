@@ -13,15 +13,8 @@ const FAILED: &str = "failed";
 const NOT_CHECKED: &str = "not_checked";
 
 /// Codes of the findings about the contact between the members.
-const MEMBER_CODES: [&str; 7] = [
-    "no_quorum",
-    "no_leader",
-    "follower_unreachable",
-    "member_unchecked",
-    "replication_behind",
-    "receiving_snapshot",
-    "joining",
-];
+const MEMBER_CODES: [&str; 6] =
+    ["no_quorum", "no_leader", "follower_unreachable", "replication_behind", "receiving_snapshot", "joining"];
 
 /// Codes of the findings about a lack of space.
 pub(super) const SPACE_CODES: [&str; 5] = ["quota_full", "quota_low", "memory_low", "disk_full", "disk_low"];
@@ -84,7 +77,7 @@ impl ClusterView {
             let (outcome, detail) = match findings.iter().find(|finding| owner(finding) == index) {
                 Some(finding) => (FAILED, finding.sentence.clone()),
                 None if !check.is_done => (NOT_CHECKED, check.detail.clone()),
-                None if !silent.is_empty() => (NOT_CHECKED, format!("{silent}: no response, or an older release")),
+                None if !silent.is_empty() => (NOT_CHECKED, format!("{silent}: no response")),
                 None if !waiting.is_empty() => (NOT_CHECKED, format!("{waiting}: the files are closed")),
                 None => (PASSED, check.detail.clone()),
             };

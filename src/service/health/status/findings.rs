@@ -34,7 +34,7 @@ pub(crate) struct ClusterFinding<S = Severity> {
     pub(crate) severity: S,
     /// Stable name of the problem. A finding of another member about its own pipeline has the prefix `peer_`.
     pub(crate) code: String,
-    /// Name of the member; `None` for a problem of the whole cluster. Older members do not send it.
+    /// Name of the member; `None` for a problem of the whole cluster.
     pub(crate) member: Option<String>,
     pub(crate) sentence: String,
     pub(crate) evidence: Vec<String>,
@@ -70,7 +70,7 @@ impl ClusterView {
             Vec::from_iter([self.other_past(), self.no_quorum(), self.no_intact_majority()].into_iter().flatten());
         for view in &self.members {
             let mut own = Vec::from_iter(self.unreachable(view));
-            own.extend(unchecked(view).into_iter().chain(behind(view)));
+            own.extend(behind(view));
             if let Some(report) = view.report() {
                 own.extend(damaged(view, report).into_iter().chain(refilling(view, report)));
                 own.extend(self.reported(view, report, names_local));
@@ -276,17 +276,6 @@ fn from_report(finding: &part::Finding) -> ClusterFinding {
 /// Returns true if the member is getting its data from the others, so that it is expected to be behind.
 fn is_refilling(view: &MemberView) -> bool {
     matches!(view.state(), MemberState::Repairing | MemberState::ReceivingSnapshot | MemberState::Joining)
-}
-
-fn unchecked(view: &MemberView) -> Option<ClusterFinding> {
-    (view.state() == MemberState::Unchecked).then(|| {
-        ClusterFinding::warning(
-            "member_unchecked",
-            format!("Member {} responds, but was not checked: it runs an older release.", view.name),
-            vec![format!("{:x} refuses the request for its report", view.member.id)],
-            "Complete the upgrade, one member at a time. Until then, run `revgate doctor` with the URL of that member.",
-        )
-    })
 }
 
 fn behind(view: &MemberView) -> Option<ClusterFinding> {

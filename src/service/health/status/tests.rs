@@ -35,8 +35,12 @@ impl Fixture {
                 ..pb::MemberReport::default()
             };
             let member = Member { id, name: format!("m{id}"), ..Member::default() };
-            let answer =
-                Answer::Report { report: Box::new(report), round_trip: None, profile: Some(Default::default()) };
+            let answer = Answer::Report {
+                report: Box::new(report),
+                round_trip: None,
+                profile: Profile::default(),
+                arrived_millis: 0,
+            };
             MemberView { is_local: id == 2, ..MemberView::new(member, answer, &BTreeMap::new()) }
         };
         Fixture((1..=3).map(view).collect())
@@ -81,7 +85,7 @@ fn a_healthy_cluster_survives_one_failure_and_names_checks_that_have_not_ended()
     assert!(view.members.iter().all(|member| member.state() == MemberState::Healthy));
     assert!(verdict(&view).starts_with("All is well: all 3 members") && !verdict(&view).contains("yet"));
     let mut view = view;
-    let Answer::Report { profile: Some((profile, _)), .. } = &mut view.members[2].answer else { panic!("no profile") };
+    let Answer::Report { profile, .. } = &mut view.members[2].answer else { panic!("no profile") };
     profile.checks.push(MemberCheck::new("backup", &[], Err("no snapshot".into())));
     assert_eq!(verdict(&view), "No problem was found, but not everything was checked (m3: no snapshot).");
 }
@@ -113,14 +117,6 @@ fn without_a_quorum_there_is_no_leader() {
 }
 
 #[test]
-fn a_member_of_an_older_release_is_reachable_and_unchecked() {
-    let older = Answer::Refused { round_trip: Duration::from_millis(1) };
-    let view = Fixture::new().answering(1, older).view();
-    assert_eq!((codes(&view), view.failures_tolerated()), (vec!["member_unchecked".to_owned()], 1));
-    assert_eq!((view.members[0].role(), view.members[0].state()), ("leader", MemberState::Unchecked));
-}
-
-#[test]
 fn a_lag_that_nobody_has_measured_is_unknown() {
     let lags = |fixture: Fixture| Vec::from_iter(fixture.view().members.iter().map(MemberView::lag_entries));
     let matched = |index| Fixture::new().with(1, |leader| leader.followers[1].matched = index);
@@ -133,8 +129,8 @@ fn a_lag_that_nobody_has_measured_is_unknown() {
 fn a_member_with_closed_files_has_no_figures_and_passes_no_check() {
     let mut report = pb::MemberReport::default();
     quarantine(&mut report);
-    let profile = Some((Profile { mode: WAITING_MODE.into(), ..Profile::default() }, 0));
-    let waiting = Answer::Report { report: Box::new(report), round_trip: None, profile };
+    let profile = Profile { mode: WAITING_MODE.into(), ..Profile::default() };
+    let waiting = Answer::Report { report: Box::new(report), round_trip: None, profile, arrived_millis: 0 };
     let view = Fixture::new().with(1, |leader| leader.followers[1].matched = 0).answering(3, waiting).view();
     assert_eq!((view.members[2].lag_entries(), view.members[2].figures()), (None, None));
     assert_eq!(codes(&view), ["damaged"]);

@@ -26,11 +26,10 @@ pub(crate) enum Answer {
     Report {
         report: Box<MemberReport>,
         round_trip: Option<Duration>,
-        /// The profile, with the local time at which it arrived. Older releases send none.
-        profile: Option<(Profile, u64)>,
+        profile: Profile,
+        /// Local time at which the profile arrived, in milliseconds since the Unix epoch.
+        arrived_millis: u64,
     },
-    /// The member runs a release without reports.
-    Refused { round_trip: Duration },
     /// The member refuses calls, because it has another past. Contains a description of its data.
     OtherPast(String),
     /// The member did not respond in time.
@@ -42,8 +41,6 @@ pub(crate) enum Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberState {
     Unreachable,
-    /// The member responds, but sends no report.
-    Unchecked,
     Repairing,
     Quarantined,
     Damaged,
@@ -63,7 +60,6 @@ impl MemberState {
     pub(crate) fn name(self) -> &'static str {
         match self {
             MemberState::Unreachable => "unreachable",
-            MemberState::Unchecked => "unchecked",
             MemberState::Repairing => "repairing",
             MemberState::Quarantined => "quarantined",
             MemberState::Damaged => "damaged",
@@ -129,24 +125,23 @@ impl MemberView {
         }
         if let Some(damage) = &mut report.damage {
             (damage.what, damage.keys) = (HIDDEN.into(), Vec::new());
-            let checks = profile.iter_mut().flat_map(|(profile, _)| &mut profile.checks);
-            checks.filter(|check| !check.is_done).for_each(|check| check.detail = HIDDEN.into());
+            profile.checks.iter_mut().filter(|check| !check.is_done).for_each(|check| check.detail = HIDDEN.into());
         }
     }
 
     pub(crate) fn profile(&self) -> Option<&Profile> {
-        if let Answer::Report { profile: Some((profile, _)), .. } = &self.answer { Some(profile) } else { None }
+        if let Answer::Report { profile, .. } = &self.answer { Some(profile) } else { None }
     }
 
     /// Returns how far the member's clock is ahead of the local one, and the largest error, in milliseconds.
     pub(crate) fn clock_offset(&self) -> Option<(i64, u64)> {
-        let Answer::Report { profile: Some((profile, arrived)), round_trip, .. } = &self.answer else { return None };
+        let Answer::Report { profile, arrived_millis, round_trip, .. } = &self.answer else { return None };
         let error = round_trip.unwrap_or_default().as_millis() as u64 / 2;
-        Some((profile.unix_millis.wrapping_add(error).wrapping_sub(*arrived).cast_signed(), error))
+        Some((profile.unix_millis.wrapping_add(error).wrapping_sub(*arrived_millis).cast_signed(), error))
     }
 
     pub(crate) fn is_reachable(&self) -> bool {
-        !matches!(self.answer, Answer::Missing | Answer::OtherPast(_))
+        self.report().is_some()
     }
 
     /// Returns a description of the member's data if it has another past.
@@ -156,13 +151,12 @@ impl MemberView {
 
     /// Returns true if the member responds, and has not closed its files.
     pub(super) fn runs_raft(&self) -> bool {
-        self.is_reachable() && self.profile().is_none_or(|profile| profile.mode != WAITING_MODE)
+        self.profile().is_some_and(|profile| profile.mode != WAITING_MODE)
     }
 
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         match self.answer {
             Answer::Report { round_trip, .. } => round_trip,
-            Answer::Refused { round_trip } => Some(round_trip),
             Answer::Missing | Answer::OtherPast(_) => None,
         }
     }
@@ -185,9 +179,7 @@ impl MemberView {
     }
 
     pub(crate) fn state(&self) -> MemberState {
-        let Some(report) = self.report() else {
-            return if self.is_reachable() { MemberState::Unchecked } else { MemberState::Unreachable };
-        };
+        let Some(report) = self.report() else { return MemberState::Unreachable };
         match &report.damage {
             _ if report.is_repairing => MemberState::Repairing,
             Some(damage) if damage.is_quarantined => MemberState::Quarantined,
@@ -212,7 +204,6 @@ impl MemberView {
         match self.state() {
             MemberState::Unreachable if self.other_past().is_some() => "has another past".into(),
             MemberState::Unreachable if self.member.name.is_empty() => "added, but not started yet".into(),
-            MemberState::Unchecked => "runs an older release".into(),
             MemberState::Repairing => match snapshot {
                 Some(progress) => format!("receiving a snapshot, {progress}"),
                 None if self.report().is_some_and(|report| report.damage.is_some()) => "leaving the cluster".into(),
