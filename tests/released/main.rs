@@ -36,8 +36,24 @@ macro_rules! release {
 }
 
 release!(single_member, "4110aaf", opens_a_stopped_member, recovers_a_killed_member, restores_a_snapshot);
-release!(level_1, "bb319e8", opens_a_stopped_member, recovers_a_killed_member, restores_a_snapshot, opens_a_cluster);
-release!(level_2, "84c466f", opens_a_stopped_member, recovers_a_killed_member, restores_a_snapshot, opens_a_cluster);
+release!(
+    level_1,
+    "bb319e8",
+    opens_a_stopped_member,
+    recovers_a_killed_member,
+    restores_a_snapshot,
+    opens_a_cluster,
+    opens_a_cluster_without_one_member
+);
+release!(
+    level_2,
+    "84c466f",
+    opens_a_stopped_member,
+    recovers_a_killed_member,
+    restores_a_snapshot,
+    opens_a_cluster,
+    opens_a_cluster_without_one_member
+);
 release!(
     level_7,
     "4d680eb",
@@ -46,6 +62,7 @@ release!(
     recovers_a_log_in_its_own_directory,
     restores_a_snapshot,
     opens_a_cluster,
+    opens_a_cluster_without_one_member,
     continues_to_follow,
     stays_independent_after_a_takeover,
     restores_and_continues_a_backup,
@@ -60,6 +77,7 @@ release!(
     recovers_a_log_in_its_own_directory,
     restores_a_snapshot,
     opens_a_cluster,
+    opens_a_cluster_without_one_member,
     continues_to_follow,
     stays_independent_after_a_takeover,
     restores_and_continues_a_backup,
@@ -74,6 +92,7 @@ release!(
     recovers_a_log_in_its_own_directory,
     restores_a_snapshot,
     opens_a_cluster,
+    opens_a_cluster_without_one_member,
     continues_to_follow,
     stays_independent_after_a_takeover,
     restores_and_continues_a_backup,
@@ -88,6 +107,7 @@ release!(
     recovers_a_log_in_its_own_directory,
     restores_a_snapshot,
     opens_a_cluster,
+    opens_a_cluster_without_one_member,
     continues_to_follow,
     stays_independent_after_a_takeover,
     restores_and_continues_a_backup,
@@ -102,6 +122,7 @@ release!(
     recovers_a_log_in_its_own_directory,
     restores_a_snapshot,
     opens_a_cluster,
+    opens_a_cluster_without_one_member,
     continues_to_follow,
     stays_independent_after_a_takeover,
     restores_and_continues_a_backup,

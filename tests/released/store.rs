@@ -20,6 +20,10 @@ use crate::{
 };
 
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(90);
+/// Time limit for the turn of a test. The suite `upgrade` keeps a cluster for its whole scenario.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(600);
+/// The level to which each store rises before its first write.
+const FEATURE_LEVEL_MIN: u64 = 10;
 /// Value of the last put of the release. The recording script has the same constant.
 const LAST_VALUE: &[u8] = b"the last acknowledged write";
 
@@ -53,18 +57,21 @@ pub(crate) fn restores_a_snapshot(commit: &str) {
 
 pub(crate) fn opens_a_cluster(commit: &str) {
     let store = Store::unpack(commit, "cluster");
-    // The data contains the peer addresses, which are random loopback addresses. Concurrent runs of this test take
-    // turns: the next port on the first address is their lock.
-    let addresses = ["m0", "m1", "m2"].map(|member| -> SocketAddr {
-        let flags = store.flags(member);
-        flags.iter().find_map(|flag| flag.strip_prefix("--listen-peer-urls=http://")).unwrap().parse().unwrap()
-    });
-    let mut lock_address = addresses[0];
-    lock_address.set_port(lock_address.port() + 1);
-    let _lock = wait_until("the end of another run of this test", WAIT_MAX, || TcpListener::bind(lock_address).ok());
-    // If another program listens on a peer address, this fails before a member dials it.
-    let _reserved = addresses.map(reserve_port);
+    let _addresses = store.reserve_peer_addresses();
     store.check();
+}
+
+/// Starts the member that lacks half of the writes, and only one of the two killed members that have them.
+pub(crate) fn opens_a_cluster_without_one_member(commit: &str) {
+    let store = Store::unpack(commit, "cluster");
+    let _addresses = store.reserve_peer_addresses();
+    let mut members = store.start_only(&["m1", "m2"]);
+    members.iter_mut().for_each(|member| member.compare_all(&store.expected));
+    let written = members[0].write();
+    assert_eq!(members[0].call("/debug/cluster", &Value::Null)["upgrade"]["feature_level"], FEATURE_LEVEL_MIN);
+
+    members.extend(store.start_only(&["m0"]));
+    members.iter_mut().for_each(|member| member.compare_after_write(&store.expected, written));
 }
 
 /// A copy of a recorded store.
@@ -91,6 +98,21 @@ impl Store {
         texts(&self.expected["members"][member])
     }
 
+    /// Reserves the peer addresses of a cluster. They are random loopback addresses, and the data contains them.
+    fn reserve_peer_addresses(&self) -> impl Sized + use<> {
+        let addresses = ["m0", "m1", "m2"].map(|member| -> SocketAddr {
+            let flags = self.flags(member);
+            flags.iter().find_map(|flag| flag.strip_prefix("--listen-peer-urls=http://")).unwrap().parse().unwrap()
+        });
+        // The tests of one cluster take turns: the next port on the first address is their lock.
+        let lock_address = (addresses[0].ip(), addresses[0].port() + 1);
+        let lock = wait_until("the end of another test of this cluster", LOCK_WAIT_MAX, || {
+            TcpListener::bind(lock_address).ok()
+        });
+        // If another program listens on a peer address, this fails before a member dials it.
+        (addresses.map(reserve_port), lock)
+    }
+
     /// Runs a command in the directory of the store. The command must succeed. Returns its output.
     pub(crate) fn run(&self, arguments: &[&str]) -> String {
         let output = revgate().current_dir(&self.dir).args(arguments).output().unwrap();
@@ -102,11 +124,7 @@ impl Store {
     pub(crate) fn check(&self) {
         let revision = self.expected["revision"].as_i64().unwrap();
         let mut members = self.start();
-        for member in &mut members {
-            list(&self.expected["calls"]).iter().for_each(|call| member.compare(call, true));
-            member.compare_events(&self.expected["watch"]);
-            member.compare_id();
-        }
+        members.iter_mut().for_each(|member| member.compare_all(&self.expected));
         let written = members[0].write();
         assert!(written > revision);
         for put in self.expected["puts"].as_array().into_iter().flatten() {
@@ -116,21 +134,7 @@ impl Store {
         members.iter().for_each(|member| member.server.terminate());
         members.into_iter().for_each(|member| assert!(member.server.wait().success()));
 
-        for member in &mut self.start() {
-            // The write has changed the current revision and the alarms. The last old hash covers the older revisions.
-            let is_repeated = |call: &&Value| match call["path"].as_str().unwrap() {
-                "/v3/maintenance/alarm" => false,
-                "/v3/kv/range" | "/v3/maintenance/hashkv" if call["user"] == "root" => {
-                    call["request"]["revision"] == revision
-                }
-                _ => true,
-            };
-            list(&self.expected["calls"]).iter().filter(is_repeated).for_each(|call| member.compare(call, false));
-            let found = member.call("/v3/kv/range", &json!({"key": base64("new")}));
-            assert_eq!(found["kvs"][0]["value"], base64("written by this version"));
-            assert_eq!(found["kvs"][0]["mod_revision"], written.to_string());
-            assert_eq!(member.call("/v3/maintenance/alarm", &json!({}))["alarms"], Value::Null);
-        }
+        self.start().iter_mut().for_each(|member| member.compare_after_write(&self.expected, written));
     }
 
     /// Starts a member without peers, and waits until it responds.
@@ -140,10 +144,14 @@ impl Store {
 
     /// Starts all members, and waits until each has applied its log.
     fn start(&self) -> Vec<Member> {
-        let spawn = |name: &String| {
+        self.start_only(&Vec::from_iter(self.expected["members"].as_object().unwrap().keys().map(String::as_str)))
+    }
+
+    fn start_only(&self, names: &[&str]) -> Vec<Member> {
+        let spawn = |name: &&str| {
             Member::new(name, Server::spawn_at(None, &self.path(name), own_address(), &self.flags(name), &[]))
         };
-        let mut members: Vec<Member> = self.expected["members"].as_object().unwrap().keys().map(spawn).collect();
+        let mut members: Vec<Member> = names.iter().map(spawn).collect();
         wait_until("ready members", WAIT_MAX, || {
             members.iter_mut().for_each(|member| assert!(member.server.is_alive(), "{} has ended", member.name));
             let is_ready = |member: &mut Member| {
@@ -193,6 +201,30 @@ impl Member {
         let response = self.send(path, request);
         assert_eq!(response.status, 200, "{path} {request}: {}", response.text());
         response.json()
+    }
+
+    /// Compares all content with that which the release has reported.
+    fn compare_all(&mut self, expected: &Value) {
+        list(&expected["calls"]).iter().for_each(|call| self.compare(call, true));
+        self.compare_events(&expected["watch"]);
+        self.compare_id();
+    }
+
+    /// Reads the old content, and the key that [`Member::write`] has written at the revision `written`.
+    fn compare_after_write(&mut self, expected: &Value, written: i64) {
+        // The write has changed the current revision and the alarms. The last old hash covers the older revisions.
+        let is_repeated = |call: &&Value| match call["path"].as_str().unwrap() {
+            "/v3/maintenance/alarm" => false,
+            "/v3/kv/range" | "/v3/maintenance/hashkv" if call["user"] == "root" => {
+                call["request"]["revision"] == expected["revision"]
+            }
+            _ => true,
+        };
+        list(&expected["calls"]).iter().filter(is_repeated).for_each(|call| self.compare(call, false));
+        let found = self.call("/v3/kv/range", &json!({"key": base64("new")}));
+        assert_eq!(found["kvs"][0]["value"], base64("written by this version"));
+        assert_eq!(found["kvs"][0]["mod_revision"], written.to_string());
+        assert_eq!(self.call("/v3/maintenance/alarm", &json!({}))["alarms"], Value::Null);
     }
 
     /// Repeats a recorded call, and compares the responses.

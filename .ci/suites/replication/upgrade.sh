@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Goes from the last release to this build and back. Builds that release once from the history of the repository.
-# REVGATE_OLD_BINARY names another program with a lower feature level instead.
+# Goes from the last release to this build and back, also with recorded clusters that the release holds at a lower feature
+# level. Builds that release once from the history of the repository, unless REVGATE_OLD_BINARY names a build of it.
 source "$(dirname "$0")/../../lib.sh"
 
 if [ -z "${REVGATE_OLD_BINARY:-}" ]; then
@@ -9,5 +9,5 @@ if [ -z "${REVGATE_OLD_BINARY:-}" ]; then
 fi
 end_of_setup
 
-REVGATE_TEST_BINARY="$REVGATE" run_cargo_tests 3 .ci/cargo test --locked --test it cluster::upgrade:: -- --ignored --show-output
+REVGATE_TEST_BINARY="$REVGATE" run_cargo_tests 4 .ci/cargo test --locked --test it cluster::upgrade:: -- --ignored --show-output
 finish

@@ -300,8 +300,8 @@ fn a_cluster_that_is_forced_from_one_of_three_different_members_has_no_alarm() {
 
 #[test]
 #[ignore = "takes several seconds: .ci/run cluster"]
-fn the_repair_begins_when_the_missing_member_returns_even_at_a_low_feature_level() {
-    // The level rises only when a leader reaches all members.
+fn the_repair_begins_when_the_missing_member_returns() {
+    // The missing member stops before it has any entry.
     let mut cluster = Cluster::new(3, &["--election-timeout=4000"]);
     (0..3).for_each(|member| cluster.spawn(member));
     (0..3).for_each(|member| cluster.wait_for_output(member, "opened the log"));

@@ -130,8 +130,6 @@ fn a_large_delete_and_a_large_revocation_each_take_one_revision() {
     let all = json!({"key": base64("k/"), "range_end": base64("k0")});
     for size in [1, 3] {
         let cluster = Cluster::start(size, &["--max-txn-ops=5000"]);
-        let raised = || cluster.members.values().find_map(|member| member.output().find("raised the feature level"));
-        wait_until("feature level 3", WAIT_MAX, || raised().or((size == 1).then_some(0)));
         let lease = cluster.call(0, "/v3/lease/grant", &json!({"TTL": 600}))["ID"].clone();
         for (path, request) in [("/v3/kv/deleterange", &all), ("/v3/lease/revoke", &json!({"ID": lease}))] {
             let put = |number| json!({"request_put": {"key": base64(format!("k/{number}")), "lease": lease}});

@@ -13,10 +13,6 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 #[ignore = "starts a cluster: .ci/run cluster"]
 fn times_are_equal_on_all_members_after_a_change_of_the_leader() {
     let mut cluster = Cluster::start(3, &[]);
-    wait_until("the feature level with times", WAIT_MAX, || {
-        cluster.put(0, "probe", "");
-        cluster.client(0).get("/revision").unwrap().json().get("time").map(drop)
-    });
     let leader = cluster.leader();
     for member in 0..3 {
         cluster.put(member, "key", "before");

@@ -1,14 +1,23 @@
 //! Upgrades from a released program and back, while a client writes.
 
-use std::{env, ffi::OsString, fs};
+use std::{
+    env,
+    ffi::OsString,
+    fs,
+    net::{SocketAddr, TcpListener},
+    process::Command,
+};
 
 use serde_json::{Value, json};
 
 use super::{
-    harness::{Cluster, WAIT_MAX},
+    harness::{Cluster, WAIT_MAX, try_call},
     membership::Writer,
 };
 use crate::{files::revgate, support::wait_until};
+
+/// Feature level of the released program.
+const RELEASED_LEVEL: u64 = 10;
 
 fn released() -> OsString {
     env::var_os("REVGATE_OLD_BINARY").expect("REVGATE_OLD_BINARY names a released program")
@@ -22,13 +31,54 @@ impl Cluster {
         cluster
     }
 
-    /// Restarts a member with the released or the current program, and lets it lead.
-    fn switch(&mut self, member: usize, is_old: bool) {
+    /// Starts the released program on the recorded cluster of an older release, whose level it then holds. The listener
+    /// keeps other tests away from the recorded addresses.
+    fn start_recorded(commit: &str) -> (Cluster, TcpListener) {
+        let mut cluster = Cluster::new(3, &[]);
+        let archive = format!("{}/tests/released/releases/{commit}/cluster.tar.gz", env!("CARGO_MANIFEST_DIR"));
+        assert!(Command::new("tar").args(["-xzf", &archive]).current_dir(&cluster.dir).status().unwrap().success());
+        let recorded: Value =
+            serde_json::from_slice(&fs::read(cluster.dir.path().join("expected.json")).unwrap()).unwrap();
+        for member in 0..3 {
+            let mut flags = recorded["members"][format!("m{member}")].as_array().unwrap().iter();
+            let peer = flags.find_map(|flag| flag.as_str()?.strip_prefix("--listen-peer-urls=http://")).unwrap();
+            let peer: SocketAddr = peer.parse().unwrap();
+            cluster.peer_urls[member] = format!("http://{peer}");
+            cluster.addresses[member] = SocketAddr::new(peer.ip(), peer.port() - 1);
+        }
+        let lock_address = (cluster.addresses[0].ip(), cluster.addresses[0].port() + 2);
+        let lock = wait_until("the recorded addresses", WAIT_MAX, || TcpListener::bind(lock_address).ok());
+        cluster.program = Some(released());
+        (0..3).for_each(|member| cluster.spawn(member));
+        cluster.open_to_all();
+        cluster.start_all();
+        (cluster, lock)
+    }
+
+    /// Ends the alarms and the authentication of a recorded cluster.
+    fn open_to_all(&self) {
+        let login = self.call(0, "/v3/auth/authenticate", &json!({"name": "root", "password": "password of root"}));
+        let mut client = self.client(0);
+        client.set_token(login["token"].as_str().map(str::to_owned));
+        wait_until("no authentication", WAIT_MAX, || try_call(&mut client, "/v3/auth/disable", &json!({})));
+        for alarm in self.call(0, "/v3/maintenance/alarm", &json!({}))["alarms"].as_array().into_iter().flatten() {
+            let disarm = json!({"action": "DEACTIVATE", "memberID": alarm["memberID"], "alarm": alarm["alarm"]});
+            self.call(0, "/v3/maintenance/alarm", &disarm);
+        }
+    }
+
+    /// Restarts a member with the released or the current program.
+    fn restart(&mut self, member: usize, is_old: bool) {
         self.stop(member);
         self.program = is_old.then(released);
         self.start_all();
         let running = fs::read(format!("/proc/{}/exe", self.members[&member].process_id())).unwrap();
         assert_eq!(running == fs::read(released()).unwrap(), is_old, "the old and the new program must differ");
+    }
+
+    /// Like [`restart`](Self::restart), and lets the member lead.
+    fn switch(&mut self, member: usize, is_old: bool) {
+        self.restart(member, is_old);
         self.elect(member);
         let output = self.members[&member].output();
         assert!(!output.contains("waiting for the first snapshot"), "member {member} has given up its files");
@@ -41,6 +91,24 @@ impl Cluster {
     fn upgrade_status(&self) -> Value {
         serde_json::from_str::<Value>(&self.command(&["status", "--json"]).1).unwrap()["upgrade"].take()
     }
+
+    /// Upgrades all members, rolls them back, upgrades them again, and ends the hold.
+    fn upgrade_with_rollback(&mut self, writer: &Writer) {
+        let size = self.size;
+        for (name, is_old) in [("upgrade", false), ("roll back", true), ("upgrade again", false)] {
+            writer.step(&format!("{size} members: {name}"), self, |cluster| {
+                for member in 0..size {
+                    cluster.switch(member, is_old);
+                    writer.progress();
+                }
+            });
+            assert_eq!(self.upgrade_status()["feature_level"], RELEASED_LEVEL, "{name}");
+        }
+        writer.step("finish", self, |cluster| {
+            let (code, _, errors) = cluster.command(&["upgrade", "finish"]);
+            assert_eq!((code, &cluster.upgrade_status()["is_held"]), (0, &json!(false)), "{errors}");
+        });
+    }
 }
 
 #[test]
@@ -49,18 +117,7 @@ fn an_upgrade_and_its_rollback_lose_no_acknowledged_write() {
     for size in [3, 1] {
         let mut cluster = Cluster::start_released(size);
         let writer = Writer::start(&cluster);
-        for (name, is_old) in [("upgrade", false), ("roll back", true), ("upgrade again", false)] {
-            writer.step(&format!("{size} members: {name}"), &mut cluster, |cluster| {
-                for member in 0..size {
-                    cluster.switch(member, is_old);
-                    writer.progress();
-                }
-            });
-        }
-        writer.step("finish", &mut cluster, |cluster| {
-            let (code, _, errors) = cluster.command(&["upgrade", "finish"]);
-            assert_eq!((code, &cluster.upgrade_status()["is_held"]), (0, &json!(false)), "{errors}");
-        });
+        cluster.upgrade_with_rollback(&writer);
         if size > 1 {
             writer.step("shrink to 1", &mut cluster, Cluster::shrink_to_one);
         }
@@ -69,9 +126,26 @@ fn an_upgrade_and_its_rollback_lose_no_acknowledged_write() {
 
 #[test]
 #[ignore = "needs a released program: .ci/run upgrade"]
+fn a_cluster_that_the_release_holds_at_a_lower_level_upgrades_and_rolls_back() {
+    for (commit, held_level) in [("71d319f", 9), ("84c466f", 2)] {
+        let (mut cluster, _lock) = Cluster::start_recorded(commit);
+        let writer = Writer::start(&cluster);
+        writer.progress();
+        assert_eq!(cluster.upgrade_status()["feature_level"], held_level);
+        writer.step(&format!("level {held_level}: write to an upgraded follower"), &mut cluster, |cluster| {
+            cluster.elect(1);
+            cluster.restart(0, false);
+            cluster.put(0, "first write", "to this release");
+            assert_eq!(cluster.upgrade_status()["feature_level"], RELEASED_LEVEL);
+        });
+        cluster.upgrade_with_rollback(&writer);
+    }
+}
+
+#[test]
+#[ignore = "needs a released program: .ci/run upgrade"]
 fn a_hold_outlasts_a_restart_and_ends_with_a_command_that_says_so() {
     const DAY_SECS: u64 = 86_400;
-    const QUOTAS_LEVEL: u64 = 7;
     let mut cluster = Cluster::start_released(1);
     let left = |cluster: &Cluster| cluster.upgrade_status()["hold_left_seconds"].as_u64().unwrap();
     cluster.switch(0, false);
@@ -79,12 +153,8 @@ fn a_hold_outlasts_a_restart_and_ends_with_a_command_that_says_so() {
     cluster.switch(0, false);
     assert!((DAY_SECS / 2..=before).contains(&left(&cluster)));
     assert!(cluster.command(&["status"]).1.contains("the way back to the previous release stays open for 23 h"));
-    let lacks_quotas = cluster.upgrade_status()["feature_level"].as_u64().unwrap() < QUOTAS_LEVEL;
-    for warns in [lacks_quotas, false] {
-        let (code, _, errors) = cluster.command(&["quota", "set", "a/", "--keys", "1"]);
-        assert_eq!((code, errors.contains("this ends the way back")), (0, warns), "{errors}");
-    }
-    assert_eq!(cluster.upgrade_status()["is_held"], !lacks_quotas);
+    assert_eq!(cluster.command(&["quota", "set", "a/", "--keys", "1"]).0, 0);
+    assert_eq!(cluster.upgrade_status()["is_held"], true);
     cluster.flags.push("--force-new-cluster".into());
     cluster.switch(0, false);
     cluster.wait_for_output(0, "ends the hold of an upgrade");
@@ -102,10 +172,7 @@ fn an_upgraded_store_is_refused_by_its_feature_level_even_after_a_kill() {
     cluster.spawn(0);
     cluster.wait_for_output(0, "failed to start");
     let output = cluster.members[&0].output();
-    // The release with feature level 1 decodes the log before it checks the level.
-    let is_first_release = released().to_string_lossy().ends_with("bb319e8");
-    let reason = if is_first_release { "failed to decode" } else { "install the newer version again" };
-    assert!(output.contains(reason), "{output}");
+    assert!(output.contains("install the newer version again"), "{output}");
 
     wait_until("the end", WAIT_MAX, || cluster.members.get_mut(&0).unwrap().exit_status());
     cluster.members.remove(&0);

@@ -10,7 +10,7 @@ use crate::{
     usage::{Model, read, row},
 };
 
-/// Sets a quota. The request fails until the cluster has the feature level of quotas.
+/// Sets a quota. Repeats the request, because a busy test machine can cause an election at any time.
 fn set_quota(cluster: &Cluster, member: usize, prefix: &str, limits: &Value) {
     wait_until("a quota", WAIT_MAX, || {
         let response =
