@@ -31,7 +31,7 @@ use crate::{
         profile::Profile,
         revgatepb::{Command, command},
     },
-    space::{Demand, Role, Work},
+    space::{Demand, Fullness, Role, Work},
 };
 
 /// Maximum number of entries that are committed and not yet applied. Above it, requests are refused.
@@ -169,7 +169,7 @@ impl Consensus {
 
     /// Returns the reason why the log or the backend file cannot grow, or `None` if both can.
     pub(crate) fn disk_full_reason(&self) -> Option<String> {
-        self.space().full_reason()
+        self.space().reason_from(Fullness::Full)
     }
 
     fn check_pressure(&self, command: &Command, work: Work) -> Result<(), ApiError> {

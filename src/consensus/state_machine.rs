@@ -204,7 +204,7 @@ impl StateMachine {
     /// Waits while too much applied data is missing from the backend file. Until it is written, the data takes memory,
     /// and must be applied again after a crash.
     async fn wait_for_file(&self) {
-        while self.store.is_behind() {
+        while self.store.needs_commit() {
             let (resume, resumed) = oneshot::channel::<()>();
             // Dropping the sender resolves the receiver.
             if !self.store.resume_after_commit(Box::new(move || drop(resume))) {

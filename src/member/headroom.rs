@@ -109,17 +109,17 @@ impl Core {
     }
 
     /// Returns true if a write should wait although it may fit, because the writes in progress could fill a limit.
-    pub(super) fn is_tight(&self, bytes: u64) -> bool {
+    pub(super) fn must_wait_for_space(&self, bytes: u64) -> bool {
         if !self.compacts_before_full() {
             return false;
         }
         let free_memory = self.quota.key_memory_bytes_max().saturating_sub(self.state.store.key_memory_bytes());
-        (1..=self.quota.in_flight.total()).contains(&free_memory) || self.is_disk_tight(bytes)
+        (1..=self.quota.in_flight.total()).contains(&free_memory) || self.must_wait_for_disk(bytes)
     }
 
-    fn is_disk_tight(&self, bytes: u64) -> bool {
-        let is_tight = self.state.store.space().is_tight(self.quota.in_flight.total() + bytes);
-        is_tight && !self.space_queue.disk_stays_full.load(Ordering::Relaxed)
+    fn must_wait_for_disk(&self, bytes: u64) -> bool {
+        let keeps_spare = self.state.store.space().keeps_spare_after(self.quota.in_flight.total() + bytes);
+        !keeps_spare && !self.space_queue.disk_stays_full.load(Ordering::Relaxed)
     }
 
     /// Reserves quota as soon as all limits have space. Gives up after the request timeout, or if waiting cannot help.
@@ -134,10 +134,10 @@ impl Core {
             if self.alarms.is_raised(AlarmType::Nospace) {
                 return None;
             }
-            if self.is_disk_tight(bytes) {
+            if self.must_wait_for_disk(bytes) {
                 // A commit replaces the estimate for the unwritten changes by their real size.
                 self.state.store.flush(Box::new(drop));
-            } else if !self.is_tight(bytes) {
+            } else if !self.must_wait_for_space(bytes) {
                 let reservation = self.try_reserve(bytes);
                 if reservation.is_some() || !self.expects_space(bytes) {
                     return reservation;
@@ -147,7 +147,7 @@ impl Core {
             queue.wake.notify_one();
             sleep(RETRY_INTERVAL).await;
         }
-        if self.is_disk_tight(bytes) {
+        if self.must_wait_for_disk(bytes) {
             queue.disk_stays_full.store(true, Ordering::Relaxed);
             tracing::warn!("no compaction freed the disk within the request timeout, writes use the remaining space");
         }
@@ -162,7 +162,7 @@ impl Core {
         let queue = &self.space_queue;
         // Consensus reports a malformed batch.
         let bytes = plain_batch_bytes(batch).unwrap_or(0);
-        if !self.is_disk_tight(bytes as u64) || !self.consensus.status().is_leader {
+        if !self.must_wait_for_disk(bytes as u64) || !self.consensus.status().is_leader {
             return Ok(());
         }
         let commands = plain_commands(batch.clone()).unwrap_or_default();

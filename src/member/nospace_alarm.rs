@@ -44,7 +44,7 @@ impl Core {
         }
         // Small writes must not take the space that was freed for a waiting one.
         if self.space_queue.wanted_bytes.load(Ordering::Relaxed) == 0
-            && !self.is_tight(bytes)
+            && !self.must_wait_for_space(bytes)
             && let Some(reservation) = self.try_reserve(bytes)
         {
             return Ok(Some(reservation));

@@ -223,7 +223,7 @@ impl Run {
 
     fn step_within_account(&mut self, shared: &Shared, db: &Db) -> Result<bolt::ReclaimStep, BoltError> {
         if self.reclaim.is_truncating() {
-            if matches!(self.reason, Reason::DiskFull | Reason::Idle) && shared.space.keeps_free_pages() {
+            if matches!(self.reason, Reason::DiskFull | Reason::Idle) && !shared.space.may_shrink_file() {
                 // The commits of this phase still turn the free pages at the end into the unused end.
                 self.reclaim.keep_end(db.size_bytes());
                 return db.reclaim_step(&mut self.reclaim);
@@ -259,12 +259,12 @@ fn cut_at(shared: &Shared, db: &Db, at: Instant) -> Option<Instant> {
 
 fn has_large_unused_end(shared: &Shared, db: &Db) -> bool {
     let kept_bytes = shared.space.data(|data| data.needed_bytes() + data.step_bytes());
-    db.unused_end_bytes() >= UNUSED_END_BYTES_MIN + kept_bytes && !shared.space.keeps_free_pages()
+    db.unused_end_bytes() >= UNUSED_END_BYTES_MIN + kept_bytes && shared.space.may_shrink_file()
 }
 
 fn limits(kept_free_percent: u64, shared: &Shared) -> ReclaimLimits {
     let mut limits = ReclaimLimits { kept_free_percent, fill: buckets::KEY_FILL, ..ReclaimLimits::default() };
-    if let Some(reserve_bytes) = shared.space.data(|data| data.is_nearly_full().then(|| data.reserve_bytes())) {
+    if let Some(reserve_bytes) = shared.space.data(|data| data.is_near_reserve().then(|| data.reserve_bytes())) {
         limits.step_bytes_max = limits.step_bytes_max.min(reserve_bytes / STEP_RESERVE_DIVISOR);
     }
     limits

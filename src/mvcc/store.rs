@@ -423,13 +423,13 @@ impl Store {
     }
 
     /// Returns the number of applied bytes that are not in the file yet. The store accepts any amount, so the apply
-    /// loop must wait while [`is_behind`](Self::is_behind) returns true.
+    /// loop must wait while [`needs_commit`](Self::needs_commit) returns true.
     pub(crate) fn unwritten_bytes(&self) -> u64 {
         self.shared().backend.unwritten_bytes()
     }
 
     /// Returns true if the apply loop should wait for a commit before it applies more changes.
-    pub(crate) fn is_behind(&self) -> bool {
+    pub(crate) fn needs_commit(&self) -> bool {
         self.unwritten_bytes() > self.shared().options.unwritten_bytes_max.min(self.memory().shares().unwritten())
     }
 

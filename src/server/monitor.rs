@@ -21,6 +21,7 @@ use crate::{
     features::repair::{Past, PresenceCheck, RepairSite as _, Scrubber},
     member::Core,
     service::Services,
+    space::Fullness,
 };
 
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -112,7 +113,8 @@ impl FileChecks {
     fn free_space(&self) {
         let consensus = &self.core.consensus;
         let is_served = || consensus.status().leader != 0 && !self.core.figures().faults().is_any();
-        let is_needed = consensus.space().is_behind() || (consensus.disk_full_reason().is_some() && is_served());
+        let fullness = consensus.space().fullness();
+        let is_needed = fullness >= Fullness::Behind || (fullness >= Fullness::Full && is_served());
         if is_needed && kept::free_space(&self.site.config) {
             // Only a new refusal proves that further files must go.
             consensus.space().set_lack(None);

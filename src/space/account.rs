@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prometheus::IntGauge;
 
 use super::{
-    Demand, Effect, Role, Work,
+    Demand, Effect, Fullness, Role, Work,
     data_ledger::DataLedger,
     log_ledger::LogLedger,
     rule::{Decision, Level, decide},
@@ -57,6 +57,28 @@ impl Ledgers {
     fn full_reasons(&self) -> [Option<&String>; 2] {
         let lack_of = |is_log| self.lack.as_ref().filter(|lack| lack.is_for_log == is_log).map(|lack| &lack.reason);
         [lack_of(true).or(self.judged_log().full_reason.as_ref()), lack_of(false).or(self.data.full_reason())]
+    }
+
+    /// Returns the fullness, and the error of the disk if it has refused space.
+    fn fullness(&self) -> (Fullness, Option<&String>) {
+        let Ledgers { data, log, lack, is_compacting_soon, .. } = self;
+        let [of_log, of_data] = self.full_reasons();
+        if let Some(reason) = of_log.or(of_data) {
+            (if lack.is_some() { Fullness::Behind } else { Fullness::Full }, Some(reason))
+        } else if data.refusal().is_some() && data.missing_bytes() > 0 {
+            (Fullness::Filling, data.refusal())
+        } else if log.refusal.is_some() {
+            (Fullness::Refused, log.refusal.as_ref())
+        } else if *is_compacting_soon || data.growth_bytes() < 2 * log.segment_bytes {
+            // The log can take two further segments at any time.
+            (Fullness::Short, None)
+        } else {
+            (Fullness::Ample, None)
+        }
+    }
+
+    fn spare_bytes(&self) -> u64 {
+        2 * (self.data.reserve_bytes() + self.log.least_bytes) + self.data.margin_bytes()
     }
 
     /// Returns the worse of both levels, and true if it is that of the log.
@@ -148,29 +170,20 @@ impl SpaceAccount {
         result
     }
 
-    /// Returns the reason why the log or the data file cannot grow, or `None` if both can.
-    pub(crate) fn full_reason(&self) -> Option<String> {
-        self.ledgers.lock().full_reasons().into_iter().flatten().next().cloned()
+    pub(crate) fn fullness(&self) -> Fullness {
+        self.ledgers.lock().fullness().0
     }
 
-    /// Like [`full_reason`](Self::full_reason), but also if the changes in progress may fill the disk.
-    pub(crate) fn shortage(&self) -> Option<String> {
-        self.full_reason().or_else(|| self.ledgers.lock().data.shortage().cloned())
-    }
-
-    /// Returns true if a disk has refused space for the last entries. It may still have space for smaller ones.
-    pub(crate) fn needs_space(&self) -> bool {
-        self.shortage().is_some() || self.ledgers.lock().log.refusal.is_some()
-    }
-
-    /// Returns true if an entry or a snapshot of the leader does not fit.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.ledgers.lock().lack.is_some()
+    /// Returns the error of the disk if it is at least this full. A disk that is only short has none.
+    pub(crate) fn reason_from(&self, least: Fullness) -> Option<String> {
+        let ledgers = self.ledgers.lock();
+        let (fullness, reason) = ledgers.fullness();
+        reason.filter(|_| fullness >= least).cloned()
     }
 
     /// Returns the space that the member needs before a delete can succeed, or `None` if it needs none.
-    pub(crate) fn lack(&self) -> Option<Lack> {
-        self.ledgers.lock().lasting_lack()
+    pub(crate) fn missing_bytes(&self) -> Option<u64> {
+        self.ledgers.lock().lasting_lack().map(|lack| lack.bytes)
     }
 
     /// Records that a snapshot of the leader does not fit. `None` records that the member can follow its leader.
@@ -193,29 +206,21 @@ impl SpaceAccount {
         });
     }
 
-    /// Returns true if the log must leave as much of the disk as possible to the data file.
-    pub(crate) fn is_short(&self) -> bool {
-        let Ledgers { data, log, is_compacting_soon, .. } = &*self.ledgers.lock();
-        // The log can take two further segments at any time.
-        *is_compacting_soon || data.growth_bytes() < 2 * log.segment_bytes
-    }
-
     pub(crate) fn set_compacting_soon(&self, is_soon: bool) {
         self.ledgers.lock().is_compacting_soon = is_soon;
     }
 
-    /// Returns true if the data file should keep its free pages. Another program may take whatever it returns to a disk
-    /// that is short, so it returns only what the log or a snapshot needs.
-    pub(crate) fn keeps_free_pages(&self) -> bool {
-        let is_short = self.is_short();
-        let Ledgers { log, lack, .. } = &*self.ledgers.lock();
-        is_short && log.full_reason.is_none() && log.refusal.is_none() && lack.is_none()
+    /// Returns true if the data file may return its free pages. Another program could take them from a disk that is
+    /// short, so the file then returns only what the log or a snapshot needs.
+    pub(crate) fn may_shrink_file(&self) -> bool {
+        let ledgers = self.ledgers.lock();
+        let is_wanted = ledgers.log.full_reason.is_some() || ledgers.log.refusal.is_some() || ledgers.lack.is_some();
+        is_wanted || ledgers.fullness().0 == Fullness::Ample
     }
 
     /// Returns the free space that `--compact-before-full` leaves, so that both files can renew their reserves.
     pub(crate) fn spare_bytes(&self) -> u64 {
-        let Ledgers { data, log, .. } = &*self.ledgers.lock();
-        2 * (data.reserve_bytes() + log.least_bytes) + data.margin_bytes()
+        self.ledgers.lock().spare_bytes()
     }
 
     /// Returns the space that a file may take which the member could do without. It leaves the spare space, and a
@@ -230,11 +235,11 @@ impl SpaceAccount {
         COPIES_PER_WRITE * bytes
     }
 
-    /// Returns true if the disk is full, or if all claims and further writes of `bytes` would take the spare space.
-    pub(crate) fn is_tight(&self, bytes: u64) -> bool {
-        let (pending_bytes, free_bytes) = self.data(|data| (data.pending_bytes(), data.free_bytes()));
-        let needed_bytes = SpaceAccount::bytes_for_write(pending_bytes + bytes) + self.spare_bytes();
-        free_bytes <= needed_bytes || self.full_reason().is_some()
+    /// Returns true if all claims and further writes of `bytes` leave the spare space, and the disk is not full.
+    pub(crate) fn keeps_spare_after(&self, bytes: u64) -> bool {
+        let ledgers = self.ledgers.lock();
+        let needed_bytes = SpaceAccount::bytes_for_write(ledgers.data.pending_bytes() + bytes) + ledgers.spare_bytes();
+        ledgers.data.free_bytes() > needed_bytes && ledgers.fullness().0 < Fullness::Full
     }
 
     /// Fails if a full disk rules out all commands of a kind. A command that passes still needs a claim.

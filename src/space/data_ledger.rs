@@ -156,8 +156,9 @@ impl DataLedger {
         (self.usable_bytes(0).saturating_add(self.growth_bytes())).saturating_sub(self.needed_bytes())
     }
 
-    /// Returns true if little of the space is left, compared with the size of the data.
-    pub(crate) fn is_nearly_full(&self) -> bool {
+    /// Returns true if writes can add less than the margin, or than a sixteenth of the data, before only the reserve is
+    /// left. Unlike [`Fullness`](super::Fullness), this depends on the size of the store.
+    pub(crate) fn is_near_reserve(&self) -> bool {
         self.writable_bytes() < self.margin_bytes().max(self.file.in_use_bytes / BASE_DIVISOR)
     }
 
@@ -184,11 +185,6 @@ impl DataLedger {
     pub(crate) fn full_reason(&self) -> Option<&String> {
         let is_full = || self.needed_bytes() - self.pending_bytes() > self.wanted_space_bytes();
         self.refusal.as_ref().filter(|_| self.is_stalled || is_full())
-    }
-
-    /// Returns the reason if the file cannot grow, and the estimate for the pending changes fills it.
-    pub(super) fn shortage(&self) -> Option<&String> {
-        self.refusal.as_ref().filter(|_| self.missing_bytes() > 0)
     }
 
     pub(crate) fn refusal(&self) -> Option<&String> {

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     disk::{Disk, File, OpenMode, ZEROS_BYTES_MAX, write_zeros},
-    space::SpaceAccount,
+    space::{Fullness, SpaceAccount},
     sync::{Condvar, Mutex, MutexGuard},
 };
 
@@ -354,7 +354,7 @@ impl Worker {
         while let Some(job) = self.shared.wait_job(self.least_bytes, has_removed) {
             has_removed = matches!(job, Job::Remove(_));
             match job {
-                Job::Create(_) if self.space.is_short() => self.create(self.least_bytes),
+                Job::Create(_) if self.space.fullness() >= Fullness::Short => self.create(self.least_bytes),
                 Job::Create(bytes) => self.create(bytes),
                 Job::Shrink(prepared) => self.shrink(prepared),
                 Job::WriteZeros(prepared, end) => self.write_zeros(prepared, end),

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     disk::{self, Disk, File},
     metrics::{Metrics, Stage},
-    space::SpaceAccount,
+    space::{Fullness, SpaceAccount},
     sync::Mutex,
 };
 
@@ -315,7 +315,7 @@ impl Writer {
 
     /// Returns the number of purged segments that stay.
     fn kept_segments(&self) -> usize {
-        if self.space.is_short() { 0 } else { self.options.purged_segments_kept }
+        if self.space.fullness() >= Fullness::Short { 0 } else { self.options.purged_segments_kept }
     }
 
     /// Removes the segments whose entries are all purged, except the newest ones that stay.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::sleep;
 
 use super::{Leadership, stall::Stall};
-use crate::{consensus::log::log_store::LogStore, mvcc::Store};
+use crate::{consensus::log::log_store::LogStore, mvcc::Store, space::Fullness};
 
 /// Time for which apply may wait for a commit of the data file, in election timeouts.
 const FILE_ELECTION_TIMEOUTS: u32 = 2;
@@ -19,12 +19,12 @@ impl Leadership {
         loop {
             sleep(self.heartbeat_interval).await;
             let (durable, applied) = (log.durable_index(), status.applied());
-            let apply_time = apply.measure(applied, applied < status.committed() || store.is_behind());
+            let apply_time = apply.measure(applied, applied < status.committed() || store.needs_commit());
             // Followers refuse earlier than the leader asks, so an entry that is slow everywhere moves nothing.
             status.is_apply_stuck.store(apply_time >= self.election_timeout, Ordering::Relaxed);
-            let patience = if store.is_behind() { FILE_ELECTION_TIMEOUTS } else { ENTRY_ELECTION_TIMEOUTS };
+            let patience = if store.needs_commit() { FILE_ELECTION_TIMEOUTS } else { ENTRY_ELECTION_TIMEOUTS };
             // A disk is often full only until the log is purged, or until `--compact-before-full` has compacted.
-            let stays_full = full.measure(0, store.space().full_reason().is_some()) >= self.election_timeout;
+            let stays_full = full.measure(0, store.space().fullness() >= Fullness::Full) >= self.election_timeout;
             let is_syncing = durable < status.last_log();
             if sync.measure(durable, is_syncing || self.admission.is_waiting()) >= self.election_timeout {
                 let reason =

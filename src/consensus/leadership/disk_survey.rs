@@ -32,9 +32,9 @@ impl Leadership {
     /// Asks the voters about their disks while the log grows or waits for them, and while they lack space. A former
     /// leader keeps asking, because the leadership returns to a member that has space.
     pub(in crate::consensus) async fn survey_disks(&self, space: &SpaceAccount) {
-        let (mut is_short, mut commits) = (false, Stall::new());
+        let (mut is_refusing, mut commits) = (false, Stall::new());
         loop {
-            if is_short {
+            if is_refusing {
                 sleep(self.heartbeat_interval).await;
             } else if timeout(self.election_timeout, self.admission.grown()).await.is_ok() {
                 sleep(SURVEY_DELAY).await;
@@ -42,15 +42,15 @@ impl Leadership {
                 continue;
             }
             let shortage = self.peer_shortage(space).await;
-            match (&shortage, is_short) {
+            match (&shortage, is_refusing) {
                 (Some(reason), false) => tracing::warn!(reason, "other members have no disk space, refusing new data"),
                 (None, true) => tracing::info!("no longer refusing new data for the disks of other members"),
                 _ => {}
             }
-            let (committed, was_short) = (self.status.committed(), is_short);
-            is_short = shortage.is_some();
+            let (committed, was_refusing) = (self.status.committed(), is_refusing);
+            is_refusing = shortage.is_some();
             self.admission.set_peer_shortage(shortage);
-            let is_stalled = was_short && is_short && committed < self.status.last_log();
+            let is_stalled = was_refusing && is_refusing && committed < self.status.last_log();
             if commits.measure(committed, is_stalled) >= STALL_ELECTION_TIMEOUTS * self.election_timeout {
                 self.give_up_uncommitted().await;
                 commits = Stall::new();
@@ -59,7 +59,7 @@ impl Leadership {
     }
 
     /// Returns the reason if no majority exists without a voter whose disk is full. If the disk of this member is
-    /// nearly full as well, one such voter suffices: with equal disks, all of them must reach the same deletes.
+    /// near its reserve as well, one such voter suffices: with equal disks, all of them must reach the same deletes.
     async fn peer_shortage(&self, space: &SpaceAccount) -> Option<String> {
         let role = self.raft.server_metrics().borrow_watched().clone();
         let led_term = (role.state == ServerState::Leader).then_some(role.vote.leader_id.term);
@@ -70,7 +70,7 @@ impl Leadership {
             DiskState::Full { id, detail } if !has_majority => {
                 Some(format!("the majority needs member {id:x}, which reports {detail}"))
             }
-            DiskState::Full { id, detail } if space.data(|data| data.is_nearly_full()) => {
+            DiskState::Full { id, detail } if space.data(|data| data.is_near_reserve()) => {
                 Some(format!("the leader has little space left, and member {id:x} reports {detail}"))
             }
             DiskState::Full { .. } | DiskState::HasSpace | DiskState::Unknown => None,

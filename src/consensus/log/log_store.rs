@@ -40,7 +40,7 @@ use crate::{
     memory::Shares,
     metrics::Metrics,
     mvcc::LogPosition,
-    space::SpaceAccount,
+    space::{Fullness, SpaceAccount},
     sync::Mutex,
     wal::{self, EntryReader, LogRecord, OnDurable, Recovered, Wal, WalError, WriteTimes},
 };
@@ -199,7 +199,7 @@ impl LogStore {
     /// Returns the size of the entries that a purge keeps for followers, in bytes. A follower that misses more than the
     /// size of the stored data catches up faster with a snapshot. A disk that is short keeps only a small segment.
     fn kept_bytes(&self, store_bytes: u64) -> u64 {
-        if self.shared.space.is_short() {
+        if self.shared.space.fullness() >= Fullness::Short {
             return wal::first_bytes(self.shared.replication.segment_bytes);
         }
         store_bytes.max(2 * self.shared.replication.segment_bytes).min(DISK_BYTES_MAX / 2)
@@ -209,7 +209,7 @@ impl LogStore {
     /// counts, because it measures the work of a follower. Only while the disk is short, the stored size does.
     fn first_within(&self, bytes_max: u64) -> Option<u64> {
         let Shared { entries, space, .. } = &*self.shared;
-        let is_short = space.is_short() || space.needs_space();
+        let is_short = space.fullness() >= Fullness::Short;
         if is_short { entries.first_within(bytes_max) } else { entries.first_within_plain(bytes_max) }
     }
 

@@ -29,10 +29,10 @@ use crate::{
     },
     error::ApiError,
     members::FEATURE_LEVEL,
-    proto::{
-        peerpb::{self as pb, control_request::Request, control_response::Response, snapshot_response::Outcome},
-        privatepb::EntrySample,
+    proto::peerpb::{
+        self as pb, EntrySample, control_request::Request, control_response::Response, snapshot_response::Outcome,
     },
+    space::Fullness,
 };
 
 const DONE: Response = Response::Done(pb::Empty {});
@@ -63,7 +63,7 @@ impl Consensus {
             Request::CanLead(_) if member.status.is_retiring() => Err(ApiError::Stopped),
             Request::CanLead(_) if faults.is_any() || faults.error().is_some() => Err(ApiError::Corrupt),
             // A full disk can also stop the apply, and the leader must learn the cause.
-            Request::CanLead(_) => match self.space().shortage() {
+            Request::CanLead(_) => match self.space().reason_from(Fullness::Filling) {
                 Some(reason) => Err(ApiError::DiskFull(reason)),
                 None if member.status.is_apply_stuck.load(Ordering::Relaxed) => Err(ApiError::TooManyRequests),
                 None => Ok(DONE),

@@ -6,9 +6,12 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::sleep;
 
 use super::Tasks;
-use crate::consensus::{
-    leadership::stall::Stall,
-    types::{TypeConfig, position_of},
+use crate::{
+    consensus::{
+        leadership::stall::Stall,
+        types::{TypeConfig, position_of},
+    },
+    space::Fullness,
 };
 
 /// Interval between two checks of the free disk space and of the size of the log.
@@ -27,21 +30,21 @@ impl Tasks {
         let (space, mut lack) = (self.store.space(), Stall::new());
         loop {
             // The sender may be gone, such as an etcd before a takeover.
-            let lack_time = lack.measure(space.lack_reports(), space.is_behind());
+            let lack_time = lack.measure(space.lack_reports(), space.fullness() >= Fullness::Behind);
             if lack_time >= LACK_ELECTION_TIMEOUTS * self.leadership.election_timeout {
                 space.set_lack(None);
             }
-            let is_full = space.needs_space();
-            let is_short = space.is_short();
+            let fullness = space.fullness();
+            let (is_short, is_refused) = (fullness >= Fullness::Short, fullness >= Fullness::Refused);
             let is_due = is_short || !self.status.is_only_member();
             // A follower that is receiving a snapshot will need all entries after it.
-            if is_full || (is_due && self.leadership.peers.snapshot_transfers.is_empty()) {
+            if is_refused || (is_due && self.leadership.peers.snapshot_transfers.is_empty()) {
                 self.log.request_purge();
             }
-            if is_full || is_short {
+            if is_short {
                 self.log.free_space();
             }
-            if is_full {
+            if is_refused {
                 self.store.free_space();
             }
             if let Some(transfer) = self.snapshots.try_lock().ok().and_then(|mut receiver| receiver.take_abandoned()) {
@@ -52,16 +55,17 @@ impl Tasks {
                 // The job cannot fail: it logs an error of the disk itself.
                 drop(self.log.snapshot_thread().run(remove).await);
             }
-            sleep(if is_full || is_short { SHORT_CHECK_INTERVAL } else { CHECK_INTERVAL }).await;
+            sleep(if is_short { SHORT_CHECK_INTERVAL } else { CHECK_INTERVAL }).await;
         }
     }
 
     /// Returns the library's index of the last entry to purge. `previous` is the result for the previous purge.
     async fn purge_point(&self, previous: u64, laggard: &mut Stall) -> Option<u64> {
-        let wanted = self.log.purge_point(self.store.space().needs_space(), previous, self.store.used_bytes())?;
+        let fullness = self.store.space().fullness();
+        let wanted = self.log.purge_point(fullness >= Fullness::Refused, previous, self.store.used_bytes())?;
         let overdue = self.log.last_before_newest_segment();
         let mut unneeded = self.leadership.last_unneeded(overdue);
-        if (self.store.space().needs_space() || self.store.space().is_short()) && self.status.elected_term().is_none() {
+        if fullness >= Fullness::Short && self.status.elected_term().is_none() {
             // A full leader passes its role to this member, and the others may have no space for a snapshot.
             let shortest = self.shortest_log().await;
             if laggard.measure(shortest, shortest <= wanted) < LAGGARD_WAIT_MAX {

@@ -16,7 +16,7 @@ use crate::{
         spawn_blocking,
     },
     mvcc::Store,
-    proto::{etcdserverpb::CompactionRequest, profile::Profile, revgatepb::command::Request},
+    proto::{etcdserverpb::CompactionRequest, revgatepb::command::Request},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -59,10 +59,10 @@ async fn measure(core: &Core, store: &Store) -> [Space; 3] {
     let wanted = || core.space_queue.wanted_bytes.load(Ordering::Relaxed).max(refused);
     let [.., disk] = core.spaces(wanted(), 0);
     // The log can take two further segments at any time.
-    let is_short = disk.is_near(2 * core.settings.wal_segment_bytes);
-    store.space().set_compacting_soon(is_short);
+    let is_compacting_soon = disk.is_near(2 * core.settings.wal_segment_bytes);
+    store.space().set_compacting_soon(is_compacting_soon);
     let mut log_bytes = 0;
-    if is_short {
+    if is_compacting_soon {
         let (core, store) = (core.clone(), store.clone());
         let free_cheap_space = move || {
             // The log is measured first, so that a segment that is being removed cannot be missed.
@@ -75,12 +75,6 @@ async fn measure(core: &Core, store: &Store) -> [Space; 3] {
         log_bytes = spawn_blocking(free_cheap_space).await.unwrap_or(0);
     }
     core.spaces(wanted(), log_bytes)
-}
-
-/// Returns the newest revision in the backup of a leader: 0 if it is unknown, and `None` without a backup.
-fn saved_revision(leader: &Profile) -> Option<i64> {
-    // Releases before 1.0.0 report only the setting.
-    leader.saved_revision.or(leader.settings.contains_key("backup-url").then_some(0))
 }
 
 impl Compactor {
@@ -100,8 +94,8 @@ impl Compactor {
             core.space_queue.history_bytes[limit as usize].store(size.history(), Ordering::Relaxed);
             core.metrics.expendable_history.with_label_values(&[limit.name()]).set(size.history().cast_signed());
         }
-        let is_nearly_full = |space: Space| space.size.used / 7 * 8 + space.wanted >= space.bytes_max;
-        let may_merge = is_nearly_full(quota) || is_nearly_full(disk);
+        let is_in_last_eighth = |space: Space| space.size.used / 7 * 8 + space.wanted >= space.bytes_max;
+        let may_merge = is_in_last_eighth(quota) || is_in_last_eighth(disk);
         if was_compacting || (may_merge && store.merge_sparse_pages()) {
             return Ok(());
         }
@@ -132,7 +126,7 @@ impl Compactor {
             true => None,
             false => timeout(2 * RETRY_PAUSE, core.consensus.profile_of(status.leader)).await.ok().flatten(),
         };
-        let saved = leader.as_ref().map_or(features.backup.saved_revision(), saved_revision);
+        let saved = leader.as_ref().map_or(features.backup.saved_revision(), |leader| leader.saved_revision);
         let Some(saved_max) = self.revision_max(saved, (status.term, marks.compacted), space.is_full()) else {
             sleep(if space.is_full() { CHECK_INTERVAL } else { RETRY_PAUSE }).await;
             return Ok(());
@@ -182,15 +176,6 @@ impl Compactor {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_leader_that_reports_only_the_url_has_a_backup() {
-        let settings = [("backup-url".to_owned(), "s3://bucket".to_owned())].into();
-        let earlier_release = Profile { settings, ..Profile::default() };
-        assert_eq!(saved_revision(&earlier_release), Some(0));
-        assert_eq!(saved_revision(&Profile { saved_revision: Some(7), ..earlier_release }), Some(7));
-        assert_eq!(saved_revision(&Profile::default()), None);
-    }
 
     #[tokio::test(start_paused = true)]
     async fn passes_the_backup_only_if_it_stalls_and_writes_would_stop() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::{input::format_bytes, member::Core, proto::peerpb::member_report::Finding, space::Lack};
+use crate::{input::format_bytes, member::Core, proto::peerpb::member_report::Finding, space::Fullness};
 
 pub(super) const DISK_FULL_CODE: &str = "disk_full";
 /// Interval at which a member that lacks space asks for the size of its leader.
@@ -12,7 +12,7 @@ const LEADER_SIZE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Rewrites the finding of a member on which deletes may not work.
 pub(super) fn explain(core: &Core, finding: &mut Finding) {
-    if let Some(Lack { bytes, .. }) = core.consensus.space().lack() {
+    if let Some(bytes) = core.consensus.space().missing_bytes() {
         finding.sentence =
             format!("The disk is full, and deletes cannot free it: at least {} more are needed.", format_bytes(bytes));
         finding.evidence.push(format!("{bytes} bytes are missing"));
@@ -32,7 +32,7 @@ pub(in crate::service) async fn compare_with_leader(core: Core) {
     loop {
         sleep(LEADER_SIZE_INTERVAL).await;
         let status = core.consensus.status();
-        if !space.is_behind() || status.is_leader {
+        if space.fullness() < Fullness::Behind || status.is_leader {
             space.set_leader_bytes(None);
         } else if status.leader != 0
             && let Ok(Some(profile)) = timeout(core.request_timeout, core.consensus.profile_of(status.leader)).await

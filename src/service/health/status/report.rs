@@ -15,6 +15,7 @@ use crate::{
     proto::{peerpb as pb, peerpb::member_report as part},
     service::{Severity, diagnose, health::pipeline::PipelineReport},
     sort,
+    space::Fullness,
 };
 
 /// Maximum number of items in a list of a report.
@@ -80,7 +81,7 @@ pub(super) fn create(
     let mut certificates: Vec<_> = certificates.collect();
     sort::by(&mut certificates, |a, b| a.name.cmp(&b.name));
     let snapshot = snapshot.filter(|snapshot| {
-        let is_refused = core.consensus.space().is_behind();
+        let is_refused = core.consensus.space().fullness() >= Fullness::Behind;
         !is_refused && snapshot.index > details.indexes.applied && snapshot.last_chunk_at.elapsed() < CHUNK_AGE_MAX
     });
     bounded(pb::MemberReport {
