@@ -1,12 +1,13 @@
-//! The network API: etcd's RPCs as JSON over HTTP and WebSocket and over gRPC, and endpoints for operators.
+//! The network API: etcd's RPCs over gRPC and as JSON, the keys by URL, the console, and endpoints for operators and
+//! for other members.
 //!
-//! The .proto files define the RPCs and their HTTP paths. `build.rs` turns them into a table of RPCs, and `router`
-//! creates an axum route for each entry. To add an RPC, add it to a .proto file and write a service method with the
-//! same name.
+//! A request passes `routing` (accept loop, middleware, routes) and reaches a front end: `grpc`, `json`, `kv`,
+//! `operator` or `console`. A front end only decodes the request and encodes the response. Between the two, `pipeline`
+//! runs the steps that all calls share, and calls `service`. Every request gets a response, and the memory that a
+//! client can occupy is limited. `docs/internals/front-ends.md` describes all modules.
 //!
-//! A request goes from `server` (connections, TLS, limits) through `gateway` (middleware) to a route, and from
-//! there to a service: by way of `json`, `websocket` or `grpc`. Every request gets a response, and the memory
-//! that a client can occupy is limited.
+//! The .proto files define the RPCs and their HTTP paths, and `build.rs` generates their routes. To add an RPC, add it
+//! to a .proto file and write a service method with the same name.
 
 #![cfg_attr(not(any(test, fuzzing)), deny(clippy::expect_used, clippy::panic, clippy::unreachable))]
 
@@ -82,7 +83,6 @@ pub(crate) use self::{
         cluster::{ClusterDiagnosis, ClusterJson, MemberJson},
         memory::MemoryJson,
     },
-    pipeline::call::WARNING_HEADER,
     request::options::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT},
 };
 use crate::{config::Settings, input::format_bytes, memory::Use, metrics::Metrics, service::Services, task};
@@ -231,7 +231,7 @@ impl HttpServer {
 
 /// Logs the flags that allow more than the memory holds.
 fn warn_of_flags_beyond_memory(api: &Api, connections_max: Option<usize>, has_tls: bool) {
-    let memory = api.services.core.memory();
+    let memory = &api.memory_account;
     let limit = format_bytes(memory.shares().limit());
     let fitting = memory.available(Use::Connections) / ConnectionMemory::initial_bytes(has_tls);
     if let Some(configured) = connections_max.filter(|configured| *configured as u64 > fitting) {

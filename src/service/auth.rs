@@ -28,6 +28,7 @@ use crate::{
         audit::{self, AuditedChange},
         command, wrong_outcome,
     },
+    memory::{Use, costs},
     proto::{
         etcdserverpb as pb,
         peerpb::{control_request, control_response},
@@ -272,6 +273,11 @@ impl AuthService {
         };
         let store = self.check_query(caller, is_own).await?;
         Ok(pb::AuthUserGetResponse { header: self.core.current_header(), roles: store.roles_of(&name)? })
+    }
+
+    /// Returns the maximum memory of a response with the names of all users or roles, in bytes.
+    pub(crate) fn names_memory(&self) -> u64 {
+        costs::list_bytes(0, self.core.memory().used(Use::Users))
     }
 
     /// Returns the names of all users.

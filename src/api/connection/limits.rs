@@ -50,7 +50,7 @@ impl Connections {
     /// Waits until the limits allow another connection. Meanwhile, closes other connections.
     pub(crate) async fn acquire(&self, api: &Api, may_be_tls: bool) -> (OwnedSemaphorePermit, ConnectionMemory) {
         let permit = self.acquire_permit().await;
-        let memory = api.services.core.memory();
+        let memory = &api.memory_account;
         let mut futile_searches = 0;
         while !self.is_limit_explicit
             && memory.available(Use::Connections) < ConnectionMemory::initial_bytes(may_be_tls)
@@ -72,7 +72,7 @@ impl Connections {
     pub(super) fn has_few_without_streams(&self, api: &Api) -> bool {
         let [with_streams, _] = api.services.core.limits.connections.usage();
         let count = self.open.len().saturating_sub(with_streams) as u64;
-        count * ConnectionMemory::initial_bytes(true) < api.services.core.memory().shares().short_requests()
+        count * ConnectionMemory::initial_bytes(true) < api.memory_account.shares().short_requests()
     }
 
     async fn acquire_permit(&self) -> OwnedSemaphorePermit {

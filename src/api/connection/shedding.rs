@@ -42,7 +42,7 @@ const BYTES_PER_UNREAD_BYTE_MAX: f64 = 3.0;
 
 /// Runs until the task is stopped.
 pub(crate) async fn run(api: Arc<Api>, connections: Arc<Connections>) {
-    let memory = api.services.core.memory();
+    let memory = &api.memory_account;
     // An explicit limit lets the connections keep their own memory.
     let allowed = || {
         if connections.is_limit_explicit() { memory.used(Use::Connections) + memory.used(Use::Sockets) } else { 0 }
@@ -75,7 +75,7 @@ pub(crate) async fn run(api: Arc<Api>, connections: Arc<Connections>) {
 
 /// Closes the connections that hold the most, until their memory covers the overdraft beyond `allowed_bytes`.
 async fn close_largest(api: &Api, connections: &Connections, allowed_bytes: u64, has_grace: bool) {
-    let memory = api.services.core.memory();
+    let memory = &api.memory_account;
     // Without the report, connections that hold little could seem the largest.
     let Some(watches) = watches_by_client(api).await.or_else(|| (!has_grace).then(HashMap::new)) else { return };
     let mut open = held_bytes(connections.open.all(), &watches, memory.used(Use::Events));

@@ -19,7 +19,7 @@ use crate::{
     background,
     config::Transport,
     error::ApiError,
-    memory::HTTP2_REQUESTS_MAX,
+    memory::{HTTP2_REQUESTS_MAX, MemoryAccount},
     metrics::Metrics,
     service::{Caller, FairSemaphore, Services},
 };
@@ -50,6 +50,7 @@ pub(crate) struct Api {
     pub(crate) watches_end: CancellationToken,
     /// Limits how many long range responses are written at once, so that CPU time remains for other requests.
     pub(crate) long_response_permits: FairSemaphore,
+    pub(crate) memory_account: Arc<MemoryAccount>,
     /// Memory for large requests and for responses that are not sent in pieces.
     pub(crate) budget: Budget,
     /// Memory for range responses that are sent in pieces.
@@ -105,6 +106,7 @@ impl Api {
         transport: &Transport,
         call_log: CallLog,
     ) -> io::Result<Api> {
+        let memory_account = Arc::clone(services.core.memory());
         Ok(Api {
             limits: Limits::new(request_bytes_max, services.kv.txn_ops_max()),
             call_log,
@@ -114,8 +116,9 @@ impl Api {
             calls: TaskTracker::new(),
             watches_end: CancellationToken::new(),
             long_response_permits: FairSemaphore::new(background::threads_max()),
-            budget: Budget::for_requests(services.core.memory()),
-            long_answers_budget: Budget::for_responses(services.core.memory()),
+            budget: Budget::for_requests(&memory_account),
+            long_answers_budget: Budget::for_responses(&memory_account),
+            memory_account,
             ping_interval: transport.ping_interval,
             stall_timeout: transport.stall_timeout,
             abort: CancellationToken::new(),

@@ -39,12 +39,7 @@ use super::{
     connection::{exchange::Exchange, state::Api},
     telemetry::meter::Meter,
 };
-use crate::{
-    error::ApiError,
-    features::follow::MigrationStatus,
-    member::{Caller, Mode},
-    service::Check,
-};
+use crate::{error::ApiError, features::follow::MigrationStatus, member::Caller, service::Check};
 
 /// The OpenAPI document. It is generated from the .proto files, see `api/tests/openapi`.
 pub(crate) const OPENAPI_DOCUMENT: &str = include_str!("../../../openapi/revgate.json");
@@ -130,7 +125,7 @@ async fn health(State(api): State<Arc<Api>>, RawQuery(query): RawQuery) -> Respo
 }
 
 async fn metrics(State(api): State<Arc<Api>>, observer: Observer) -> Response {
-    api.services.core.update_memory();
+    api.services.status.measure_memory();
     match api.metrics.render().and_then(|text| Ok([text, observer.usage_metrics()?].concat())) {
         Ok(text) => {
             let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
@@ -141,10 +136,8 @@ async fn metrics(State(api): State<Arc<Api>>, observer: Observer) -> Response {
 }
 
 async fn migration(State(api): State<Arc<Api>>, observer: Observer) -> Result<Json<MigrationStatus>, ApiError> {
-    // Before the first copy, the report tells everybody why that copy is missing.
-    let is_public = api.services.core.mode() == Mode::AwaitingCopy;
-    let anybody = Caller::default();
-    api.services.features.migration.status(if is_public { &anybody } else { observer.caller()? }).map(Json)
+    let (migration, anybody) = (&api.services.features.migration, Caller::default());
+    migration.status(if migration.is_status_public() { &anybody } else { observer.caller()? }).map(Json)
 }
 
 async fn live(State(api): State<Arc<Api>>, check: Option<Path<String>>, RawQuery(query): RawQuery) -> Response {

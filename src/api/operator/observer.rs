@@ -37,10 +37,7 @@ impl Observer {
     /// Returns true if the client must see no names although authentication is disabled. While it is enabled, the
     /// services decide.
     pub(super) fn lacks_names(&self) -> bool {
-        let core = &self.connection.api().services.core;
-        self.caller.is_operator
-            && !core.settings.shows_names_to(self.connection.visitor())
-            && !core.has_authentication()
+        self.caller.is_operator && self.connection.api().services.status.hides_names_from(self.connection.visitor())
     }
 
     /// Returns the metrics of prefixes that this client may see.

@@ -34,8 +34,7 @@ pub(super) async fn pipeline(
 ) -> Result<Response, ApiError> {
     let (report, view) = observer.cluster().await?;
     let findings = view.findings(false);
-    api.services.core.update_memory();
-    let memory = MemoryJson::of(api.services.core.memory());
+    let memory = MemoryJson::of(api.services.status.measure_memory());
     if wants_text(&query.unwrap_or_default(), &headers) {
         return Ok(reply::text(StatusCode::OK, text(&report, &view, &findings, &memory)));
     }

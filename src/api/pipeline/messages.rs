@@ -9,7 +9,6 @@ use crate::{
     api::{request::writes, telemetry::record::CallRecord},
     apply::validate::is_read_only,
     error::ApiError,
-    memory::{Use, costs},
     proto::{
         etcdserverpb::{
             AuthRoleListRequest, AuthUserListRequest, DeleteRangeRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
@@ -158,19 +157,14 @@ impl Request for LeaseLeasesRequest {
 
 impl Request for AuthUserListRequest {
     fn response_memory(&self, services: &Services) -> usize {
-        names_memory(services)
+        services.auth.names_memory().try_into().unwrap_or(usize::MAX)
     }
 }
 
 impl Request for AuthRoleListRequest {
     fn response_memory(&self, services: &Services) -> usize {
-        names_memory(services)
+        services.auth.names_memory().try_into().unwrap_or(usize::MAX)
     }
-}
-
-/// Returns the maximum memory of a response with the names of all users or roles, in bytes.
-fn names_memory(services: &Services) -> usize {
-    costs::list_bytes(0, services.core.memory().used(Use::Users)).try_into().unwrap_or(usize::MAX)
 }
 
 impl Request for TxnRequest {

@@ -77,8 +77,7 @@ impl Call {
         let _stream = stream.ok_or_else(|| admission.refuse(LimitKind::Streams))?;
         let connection = self.connection.stream_hold(|| take(&limits.connections, &client, 1));
         let _connection = connection.ok_or_else(|| admission.refuse(LimitKind::Connections))?;
-        let _headers =
-            self.connection.api().services.core.memory().charge(Use::Streams, admission.large_headers_bytes());
+        let _headers = self.connection.api().memory_account.charge(Use::Streams, admission.large_headers_bytes());
         admission.holds = Some(Box::new(StreamHolds { _stream, _headers, _connection }));
         admission.slot.release();
         Ok(())

@@ -170,7 +170,7 @@ impl<E: WatchEncoder> Watch<E> {
     }
 
     fn is_near_limit(&self) -> bool {
-        self.connection.api().services.core.memory().is_near_limit()
+        self.connection.api().memory_account.is_near_limit()
     }
 
     async fn reserve(&mut self, bytes: usize) -> Result<(), ApiError> {

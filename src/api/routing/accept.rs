@@ -188,7 +188,7 @@ async fn serve(
     let head_read_max = head_read_max(connection.serves());
     let (stalled, control) = (connection.stalled().clone(), connection.control().clone());
     let mut socket = WriteTimeout::new(stream, api.stall_timeout, stalled, control.clone());
-    let shares = api.services.core.memory().shares();
+    let shares = api.memory_account.shares();
     socket.read_bytes_max = shares.is_scarce().then_some(SMALL_READ_BYTES);
     socket.http2_streams_max = api.http2_streams_max;
     let stream = WriteCollector::new(Detachable {

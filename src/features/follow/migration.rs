@@ -149,9 +149,14 @@ impl Migration {
         }
     }
 
-    /// Returns the state of the move. Before the first copy no users are known, so everyone may ask why it is missing.
+    /// Returns true before the first copy. No users are known then, so everyone may ask why it is missing.
+    pub(crate) fn is_status_public(&self) -> bool {
+        self.core.mode() == Mode::AwaitingCopy
+    }
+
+    /// Returns the state of the move.
     pub(crate) fn status(&self, caller: &Caller) -> Result<MigrationStatus, ApiError> {
-        if self.core.mode() != Mode::AwaitingCopy {
+        if !self.is_status_public() {
             self.core.require_observer(caller)?;
         }
         Ok(self.report())

@@ -31,6 +31,7 @@ pub(crate) use self::{
 use self::{report::IncomingSnapshot, view::Answer};
 use super::pipeline::{PipelineReport, PipelineService};
 use crate::{
+    config::Visitor,
     error::ApiError,
     features::{
         Features,
@@ -38,9 +39,9 @@ use crate::{
     },
     member::{Caller, Core},
     members::Member,
+    memory::MemoryAccount,
     proto::{
         peerpb as pb,
-        peerpb::{control_request::Request, control_response::Response},
         profile::{Departure, Profile},
     },
     sync::Mutex,
@@ -77,6 +78,17 @@ impl StatusService {
         StatusService { core, features, inner: Arc::default() }
     }
 
+    /// Returns true if authentication is disabled, and reports for this visitor must still omit the names of keys.
+    pub(crate) fn hides_names_from(&self, visitor: Visitor) -> bool {
+        !self.core.has_authentication() && !self.core.settings.shows_names_to(visitor)
+    }
+
+    /// Brings the account of memory and its metrics up to date, and returns the account.
+    pub(crate) fn measure_memory(&self) -> &MemoryAccount {
+        self.core.update_memory();
+        self.core.memory()
+    }
+
     /// Returns the details of this member, and the view of the cluster. Only operators and users with the role `root`
     /// may call this.
     pub(crate) async fn cluster(&self, caller: &Caller) -> Result<(PipelineReport, ClusterView), ApiError> {
@@ -84,7 +96,7 @@ impl StatusService {
         let members = &self.core.members;
         let ((mut details, mut profile), answers) = tokio::join!(self.own_profile(ROUND_MAX), self.round());
         let (report, now) = (profile.report.take().unwrap_or_default(), profile.unix_millis);
-        let own = Answer::Report { report, round_trip: None, profile: Some((profile, now)) };
+        let own = Answer::Report { report, round_trip: None, profile, arrived_millis: now };
         let alarms = self.core.alarms.list();
         let is_auto_promoted = {
             let membership = self.core.consensus.membership().map(|draft| draft.members).unwrap_or_default();
@@ -171,14 +183,9 @@ impl StatusService {
 async fn ask(core: &Core, repair: &Repair, id: u64) -> Answer {
     let sent = Instant::now();
     let answer = async {
-        let (report, profile) = match core.consensus.profile_of(id).await.map(profile::bounded) {
-            Some(mut profile) => (profile.report.take()?, Some((profile, core.unix_millis()))),
-            None => match core.consensus.ask(id, Request::Report(pb::Empty {})).await? {
-                Response::Report(report) => (Box::new(report::bounded(*report)), None),
-                _ => return Some(Answer::Refused { round_trip: sent.elapsed() }),
-            },
-        };
-        Some(Answer::Report { report, round_trip: Some(sent.elapsed()), profile })
+        let mut profile = profile::bounded(core.consensus.profile_of(id).await?);
+        let (report, round_trip) = (profile.report.take()?, Some(sent.elapsed()));
+        Some(Answer::Report { report, round_trip, profile, arrived_millis: core.unix_millis() })
     };
     let other_past = async {
         let own = Past::of(core);
