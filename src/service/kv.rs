@@ -3,6 +3,9 @@
 //! Linearizable reads wait for a read index and then read the local store. Writes go through the log. A txn without
 //! writes is handled like a read.
 
+pub(super) mod conditions;
+mod counter;
+pub(super) mod denial;
 pub(crate) mod extended;
 pub(crate) mod held_key;
 pub(super) mod page_token;
@@ -10,6 +13,8 @@ pub(super) mod response_memory;
 pub(crate) mod simple_txn;
 pub(super) mod single_key;
 mod time;
+mod write;
+pub(super) mod write_types;
 
 use std::{
     sync::Arc,
@@ -21,7 +26,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use self::{
-    extended::AdditionQueues,
+    counter::AdditionQueues,
     page_token::{PageToken, PageTokenEncoder, default_key},
 };
 use crate::{
@@ -253,12 +258,6 @@ impl KvService {
         self.core.figures().jump_over(revision)
     }
 
-    /// Returns true if the key was created at this revision. Does not check permissions, so call this only after a put
-    /// of the caller: a client that may write a key can also find out with another put if the key exists.
-    pub(crate) fn was_created(&self, key: &[u8], revision: i64) -> bool {
-        self.core.figures().was_created(key, revision)
-    }
-
     /// Puts a key.
     pub(crate) async fn put(
         &self,
@@ -274,28 +273,19 @@ impl KvService {
 
     /// Deletes the keys of a range.
     ///
-    /// All keys are deleted at one revision. Only a cluster below feature level 3 deletes very many keys in steps. A
-    /// request that asks for very many deleted pairs is refused.
+    /// All keys are deleted at one revision. A request that asks for very many deleted pairs is refused.
     pub(crate) async fn delete_range(
         &self,
         caller: &Caller,
         request: pb::DeleteRangeRequest,
     ) -> Result<UnaryResponse<pb::DeleteRangeResponse>, ApiError> {
         validate::check_delete_range(&request)?;
-        let mut deleted = 0;
-        loop {
-            let UnaryResponse { response, stages, .. } =
-                self.core.propose(caller, Request::DeleteRange(request.clone())).await?;
-            let Applied::DeleteRange { mut response, memory, is_done } = response else {
-                return Err(wrong_outcome("delete range"));
-            };
-            deleted += response.deleted;
-            if is_done {
-                response.deleted = deleted;
-                self.core.complete(&mut response.header);
-                return Ok(UnaryResponse { response, stages, memory });
-            }
-        }
+        let UnaryResponse { response, stages, .. } = self.core.propose(caller, Request::DeleteRange(request)).await?;
+        let Applied::DeleteRange { mut response, memory, is_done: true } = response else {
+            return Err(wrong_outcome("delete range"));
+        };
+        self.core.complete(&mut response.header);
+        Ok(UnaryResponse { response, stages, memory })
     }
 
     /// Executes a txn. Only the outermost header is completed. The headers of nested responses contain only the

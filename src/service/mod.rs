@@ -36,7 +36,15 @@ pub(crate) use self::{
     watch::{WatchOutput, WatchService, WatchSession},
 };
 pub(crate) use self::{
-    kv::{Count, NameFilter, extended::new_lease, held_key::HeldKey, simple_txn, single_key::KeyRead},
+    kv::{
+        Count, NameFilter,
+        conditions::{Condition, Conditions, Unmet},
+        denial::Access,
+        held_key::HeldKey,
+        simple_txn,
+        single_key::KeyRead,
+        write_types::{Add, Lifetime, Outcome, Put, Refusal, Txn, Write, WriteResult},
+    },
     lease::{
         kept::{Holder, KeptLease},
         renewals::Renewals,
@@ -44,7 +52,7 @@ pub(crate) use self::{
     lock::{
         contender::{Contender, Place},
         lock_key,
-        simple_lock::Releasable,
+        simple_lock::{Release, ReleaseRequest, is_same_holder},
     },
     watch::Refusal as WatchRefusal,
 };

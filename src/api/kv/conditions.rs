@@ -1,98 +1,48 @@
 //! Conditions in the headers `If-Match` and `If-None-Match`.
 
-use bytes::Bytes;
 use hyper::header::{HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 
 use super::problem::{Failure, bad_request, changed};
-use crate::proto::etcdserverpb::{Compare, compare};
+use crate::service::{Condition, Conditions, Unmet};
 
 /// Stands for an entity tag that is no revision, and therefore matches no key.
 const FOREIGN_TAG: i64 = -1;
 
-/// A condition for a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Condition {
-    /// The key exists.
-    Exists,
-    /// The key does not exist.
-    Missing,
-    /// The last change of the key has this revision.
-    Revision(i64),
+/// Returns the conditions of a write.
+pub(super) fn for_write(headers: &HeaderMap) -> Result<Conditions, Failure> {
+    let (required, excluded) = (tags(headers, &IF_MATCH)?, tags(headers, &IF_NONE_MATCH)?);
+    Ok(Conditions(match (required.as_deref(), excluded.as_deref()) {
+        (None, None) => Vec::new(),
+        // A script with an empty variable must not write without its condition.
+        (Some([]), _) => return Err(bad_request("If-Match is empty: expected the revision of the key, or *.")),
+        (Some(["*"]), None) => vec![Condition::Exists],
+        (Some(tags), None) => tags.iter().map(|tag| condition_of(tag)).collect::<Result<_, _>>()?,
+        (None, Some(["*"])) => vec![Condition::Missing],
+        (None, Some(_)) => return Err(bad_request("A write supports If-None-Match only with the value *.")),
+        (Some(_), Some(_)) => return Err(bad_request("Use either If-Match or If-None-Match.")),
+    }))
 }
 
-/// The conditions of a write, one of which must hold. An unconditional write has none.
-#[derive(Debug)]
-pub(super) struct Conditions(Vec<Condition>);
-
-impl Conditions {
-    pub(super) fn for_write(headers: &HeaderMap) -> Result<Conditions, Failure> {
-        let (required, excluded) = (tags(headers, &IF_MATCH)?, tags(headers, &IF_NONE_MATCH)?);
-        Ok(Conditions(match (required.as_deref(), excluded.as_deref()) {
-            (None, None) => Vec::new(),
-            // A script with an empty variable must not write without its condition.
-            (Some([]), _) => return Err(bad_request("If-Match is empty: expected the revision of the key, or *.")),
-            (Some(["*"]), None) => vec![Condition::Exists],
-            (Some(tags), None) => tags.iter().map(|tag| Condition::of_tag(tag)).collect::<Result<_, _>>()?,
-            (None, Some(["*"])) => vec![Condition::Missing],
-            (None, Some(_)) => return Err(bad_request("A write supports If-None-Match only with the value *.")),
-            (Some(_), Some(_)) => return Err(bad_request("Use either If-Match or If-None-Match.")),
-        }))
-    }
-
-    pub(super) fn all(&self) -> &[Condition] {
-        &self.0
-    }
-
-    /// Returns the condition that holds, or `None` for an unconditional write. `revision` is the revision of the key's
-    /// last change, or 0 if the key does not exist.
-    pub(super) fn check(&self, key: &[u8], revision: i64) -> Result<Option<Condition>, Failure> {
-        let holding = self.0.iter().copied().find(|condition| condition.holds(revision));
-        if holding.is_some() || self.0.is_empty() {
-            return Ok(holding);
-        }
-        let key = key.escape_ascii();
-        let detail = match (&self.0[..], revision) {
-            (_, 0) => format!("'{key}' does not exist."),
-            ([Condition::Missing], _) => format!("'{key}' exists already, at revision {revision}."),
-            ([Condition::Revision(expected @ 0..)], _) => format!("'{key}' is at revision {revision}, not {expected}."),
-            _ => format!("'{key}' is at revision {revision}, which If-Match does not name."),
-        };
-        Err(changed(detail, revision))
+fn condition_of(tag: &str) -> Result<Condition, Failure> {
+    match revision(tag) {
+        // Errors report revision 0 for a missing key, so `If-Match: 0` requires that the key is missing.
+        Some(0) => Ok(Condition::Missing),
+        Some(revision) => Ok(Condition::Revision(revision)),
+        None if quoted(tag).is_some_and(|text| !text.is_empty()) => Ok(Condition::Revision(FOREIGN_TAG)),
+        None => Err(bad_request(format!("If-Match is {tag:?}: expected the revision of the key, or *."))),
     }
 }
 
-impl Condition {
-    fn of_tag(tag: &str) -> Result<Condition, Failure> {
-        match revision(tag) {
-            // Errors report revision 0 for a missing key, so `If-Match: 0` requires that the key is missing.
-            Some(0) => Ok(Condition::Missing),
-            Some(revision) => Ok(Condition::Revision(revision)),
-            None if quoted(tag).is_some_and(|text| !text.is_empty()) => Ok(Condition::Revision(FOREIGN_TAG)),
-            None => Err(bad_request(format!("If-Match is {tag:?}: expected the revision of the key, or *."))),
-        }
-    }
-
-    fn holds(self, revision: i64) -> bool {
-        match self {
-            Condition::Exists => revision != 0,
-            Condition::Missing => revision == 0,
-            Condition::Revision(expected) => revision == expected,
-        }
-    }
-
-    /// Returns the condition as a compare of a transaction.
-    pub(super) fn compare(self, key: Bytes) -> Compare {
-        use compare::{CompareResult, CompareTarget, TargetUnion};
-        let (result, target, union) = match self {
-            Condition::Exists => (CompareResult::Greater, CompareTarget::Create, TargetUnion::CreateRevision(0)),
-            Condition::Missing => (CompareResult::Equal, CompareTarget::Create, TargetUnion::CreateRevision(0)),
-            Condition::Revision(revision) => {
-                (CompareResult::Equal, CompareTarget::Mod, TargetUnion::ModRevision(revision))
-            }
-        };
-        let (result, target) = (result as i32, target as i32);
-        Compare { result, target, key, range_end: Bytes::new(), target_union: Some(union) }
-    }
+/// Returns the error for a write whose conditions do not hold.
+pub(super) fn failure(unmet: &Unmet) -> Failure {
+    let (key, revision) = (unmet.key.escape_ascii(), unmet.mod_revision);
+    let detail = match (&unmet.conditions.0[..], revision) {
+        (_, 0) => format!("'{key}' does not exist."),
+        ([Condition::Missing], _) => format!("'{key}' exists already, at revision {revision}."),
+        ([Condition::Revision(expected @ 0..)], _) => format!("'{key}' is at revision {revision}, not {expected}."),
+        _ => format!("'{key}' is at revision {revision}, which If-Match does not name."),
+    };
+    changed(detail, revision)
 }
 
 /// Fails if a write that supports no conditions has one.

@@ -23,11 +23,7 @@ use super::{
 use crate::{
     api::{connection::state::Api, pipeline::call::Call},
     error::ApiError,
-    proto::{
-        etcdserverpb::{RangeRequest, TxnRequest, TxnResponse},
-        mvccpb::KeyValue,
-        revgatepb::Extension,
-    },
+    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     service::{Caller, KeyRead},
 };
 
@@ -104,27 +100,6 @@ impl<'a> Context<'a> {
         Ok((revision, found))
     }
 
-    /// Fails unless the feature level allows a part of the request, which `cause` names.
-    pub(super) async fn require_extensions(&self, cause: &str) -> Result<(), ApiError> {
-        self.api.services.core.require_extensions(&self.call.caller, cause).await
-    }
-
-    /// Executes a txn that may have an extension.
-    pub(super) async fn execute_txn(
-        &mut self,
-        txn: TxnRequest,
-        extension: &mut Extension,
-    ) -> Result<TxnResponse, ApiError> {
-        if extension.is_empty() {
-            return self.call.execute(txn).await;
-        }
-        let kv = &self.api.services.kv;
-        self.call.record.txn(&txn);
-        self.call.memory.reserve(kv.txn_memory(&txn)).await?;
-        let caller = self.call.caller.clone();
-        self.call.run(kv.extended_txn(&caller, txn, extension)).await
-    }
-
     /// Returns a response with the revision of the store.
     pub(super) fn respond(self, content_type: HeaderValue, body: impl Into<Bytes>, revision: i64) -> Response {
         let mut headers = HeaderMap::with_capacity(RESPONSE_HEADERS);
@@ -140,12 +115,16 @@ impl<'a> Context<'a> {
 
     /// Returns a JSON response.
     pub(super) fn json(self, status: StatusCode, body: &impl Serialize, revision: i64) -> Result<Response, Failure> {
-        let mut text = serde_json::to_vec(body).map_err(|error| ApiError::Internal(error.to_string()))?;
+        let mut text = json_text(body)?;
         text.push(b'\n');
         let mut response = self.respond(HeaderValue::from_static("application/json"), text, revision);
         *response.status_mut() = status;
         Ok(response)
     }
+}
+
+pub(super) fn json_text(body: &impl Serialize) -> Result<Vec<u8>, Failure> {
+    serde_json::to_vec(body).map_err(|error| ApiError::Internal(error.to_string()).into())
 }
 
 /// Runs `work`, and regularly uses the client's token meanwhile, so that the token does not expire.

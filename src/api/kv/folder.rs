@@ -1,13 +1,11 @@
-//! Folders: lists and deletes all keys with a prefix.
+//! Folders: lists all keys with a prefix.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use axum::{body::Body, response::Response};
-use bytes::Bytes;
-use hyper::{StatusCode, header::CONTENT_TYPE};
+use axum::response::Response;
+use hyper::header::CONTENT_TYPE;
 
 use super::{
-    conditions,
     context::{Context, SAFE_HEADERS},
     decode,
     formats::{FolderWriter, Format},
@@ -15,14 +13,13 @@ use super::{
     problem::{Failure, REVISION_HEADER, bad_request},
     target::Target,
     time,
-    value::{Written, revision_of},
 };
 use crate::{
     api::{
         codec::{compression::Encoding, range_writer::RangeWriter},
         pipeline::range,
     },
-    proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, ResponseHeader},
+    proto::etcdserverpb::{RangeRequest, ResponseHeader},
     service::NameFilter,
 };
 
@@ -104,23 +101,4 @@ async fn whole(
     response.headers_mut().insert(REVISION_HEADER, listed_revision.into_inner().into());
     response.headers_mut().extend(SAFE_HEADERS);
     Ok(response)
-}
-
-/// Deletes all keys of a folder.
-pub(super) async fn delete(mut context: Context<'_>, prefix: Bytes, body: Body) -> Result<Response, Failure> {
-    let is_recursive = context.parameters.switch("recursive", false)?;
-    context.parameters.finish()?;
-    if prefix.is_empty() {
-        return Err(bad_request("This would delete all keys. Name a folder: /kv/FOLDER/?recursive"));
-    }
-    if !is_recursive {
-        return Err(bad_request("This would delete a folder with all its keys. If you want that, add ?recursive."));
-    }
-    conditions::refuse(context.headers(), "A folder has no revision. For conditions on keys, use POST /kv.")?;
-    context.refuse_body(body).await?;
-    let (key, range_end) = Target::Folder(prefix).range();
-    let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
-    let response = context.call.execute(delete).await?;
-    let revision = revision_of(response.header);
-    context.json(StatusCode::OK, &Written::deleted(revision, response.deleted), revision)
 }

@@ -97,12 +97,9 @@ pub(super) async fn open(mut context: Context<'_>) -> Result<Box<Hold>, Failure>
         Target::Lock(name) => {
             lock::check_name(&name)?;
             context.call.record.key(&name, &[]);
-            context.require_extensions("'hold'").await?;
             let may_wait = context.call.begin_lock_wait();
             let services = if may_wait { &context.api.services } else { &context.api.services_without_waiting };
-            // A client without permission must not keep a socket open.
-            services.lock.holder(&caller, &name).await?;
-            let contender = services.lock.contender(&caller, name, Some(ttl_secs), claim.as_deref(), true)?;
+            let contender = services.lock.socket_contender(&caller, name, ttl_secs, claim.as_deref()).await?;
             let lock_wait = context.call.take_lock_wait();
             let refusal = if may_wait { None } else { context.call.advice(&ApiError::TooManyRequests) };
             Subject::Lock(Box::new(HeldLock { contender, lock_wait, refusal, has_entered: false }))
@@ -120,7 +117,7 @@ impl Hold {
         connection: &Connection,
         stream: &mut StreamCall,
     ) -> Failure {
-        let _memory = connection.api().services.core.memory().charge(Use::Streams, HOLDING_SOCKET_BYTES);
+        let _memory = connection.api().memory_account.charge(Use::Streams, HOLDING_SOCKET_BYTES);
         let mut socket = Socket { client, connection, key: Bytes::new(), has_claim: self.has_claim };
         let mut problem = None;
         let work = async {
@@ -230,7 +227,7 @@ impl Socket<'_, '_> {
             Place::Held(holding) => holding,
             Place::Waiting(queued) => {
                 self.key = queued.key.clone();
-                let _memory = self.connection.api().services.core.memory().charge(Use::Waiters, WAITING_SOCKET_BYTES);
+                let _memory = self.connection.api().memory_account.charge(Use::Waiters, WAITING_SOCKET_BYTES);
                 let first = Box::pin(contender.first_in_queue(&queued, CancellationToken::new()));
                 if let Wakeup::Done(outcome) = self.keep(&mut contender.waiting, None, first, false).await? {
                     outcome?;

@@ -6,10 +6,10 @@ use hyper::{
     StatusCode,
     header::{HeaderValue, WARNING},
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::{
-    conditions::{self, Condition, Conditions},
+    conditions,
     context::{Context, SAFE_HEADERS, set_etag},
     entry::{data, write_key},
     problem::{Failure, bad_request, changed, holder_required, not_held},
@@ -19,7 +19,7 @@ use crate::{
         reply,
         write::{self, Object},
     },
-    service::{HeldLock, HoldRequest, Releasable},
+    service::{Condition, HeldLock, HoldRequest, Release, ReleaseRequest, is_same_holder},
 };
 
 /// Maximum size of the text that identifies a holder, in bytes. The text stays in memory while the client waits for the
@@ -109,60 +109,23 @@ pub(super) async fn show(context: Context<'_>, name: Bytes) -> Result<Response, 
 }
 
 /// Releases a lock. `If-Match` and a request body limit the release to one holder.
-///
-/// A lock with a TTL needs one of them, or `?force`: it may have expired, and passed to another client.
 pub(super) async fn release(mut context: Context<'_>, name: Bytes, body: Body) -> Result<Response, Failure> {
     let is_forced = context.parameters.switch("force", false)?;
     context.parameters.finish()?;
-    let conditions = Conditions::for_write(context.headers())?;
-    let mut revision = conditions.all().iter().find_map(|condition| match condition {
-        Condition::Revision(revision) => Some(*revision),
-        Condition::Exists | Condition::Missing => None,
-    });
-    if revision.is_none() && conditions.all().contains(&Condition::Missing) {
+    let conditions = conditions::for_write(context.headers())?;
+    if !conditions.is_empty() && conditions.0.iter().all(|condition| *condition == Condition::Missing) {
         return Err(bad_request("A lock supports only If-Match with its revision."));
     }
-    let claimed = context.read_body(body).await?;
-    let is_bare = !is_forced && conditions.all().is_empty() && claimed.trim_ascii().is_empty();
-    let services = &context.api.services;
-    let held_by_other = |other| changed(format!("Another client holds the lock, at revision {other}."), other);
-    let released = 'release: {
-        if !claimed.is_empty() {
-            let Some(holder) = services.lock.holder(&context.call.caller, &name).await?.1 else { break 'release false };
-            if !is_same_holder(&claimed, &holder.value) || conditions.check(&name, holder.mod_revision).is_err() {
-                return Err(held_by_other(holder.mod_revision));
-            }
-            if is_bare && holder.lease != 0 {
-                return Err(holder_required());
-            }
-            revision = Some(holder.mod_revision);
+    let request = ReleaseRequest { name, holder: context.read_body(body).await?, conditions, is_forced };
+    let (services, caller) = (&context.api.services, context.call.caller.clone());
+    let released = match context.call.run(services.lock.release(&caller, request)).await? {
+        Release::Done => true,
+        Release::Free => false,
+        Release::Unmet(0) => return Err(changed("No client holds the lock.".into(), 0)),
+        Release::Unmet(other) => {
+            return Err(changed(format!("Another client holds the lock, at revision {other}."), other));
         }
-        let caller = context.call.caller.clone();
-        loop {
-            let unnamed = if is_bare { Releasable::WithoutTtl } else { Releasable::Any };
-            let releasable = revision.map_or(unnamed, Releasable::Revision);
-            match context.call.run(services.lock.release_timed(&caller, &name, releasable)).await? {
-                Ok(released) => break released,
-                Err(_) if releasable == Releasable::WithoutTtl => return Err(holder_required()),
-                // `If-Match` can list several holders.
-                Err(other) if claimed.is_empty() && conditions.check(&name, other).is_ok() => revision = Some(other),
-                Err(other) => return Err(held_by_other(other)),
-            }
-        }
+        Release::HolderRequired => return Err(holder_required()),
     };
-    if !released && conditions.check(&name, 0).is_err() {
-        return Err(changed("No client holds the lock.".into(), 0));
-    }
     context.json(StatusCode::OK, &Released { released }, services.kv.revision())
-}
-
-/// Returns true if two texts identify the same holder. For Terraform's texts, the field `ID` decides.
-fn is_same_holder(claimed: &[u8], holder: &[u8]) -> bool {
-    #[derive(Deserialize)]
-    struct LockInfo {
-        #[serde(rename = "ID")]
-        id: String,
-    }
-    let id = |text| serde_json::from_slice(text).ok().map(|LockInfo { id }| id);
-    claimed.trim_ascii() == holder.trim_ascii() || id(claimed).is_some_and(|claimed| Some(claimed) == id(holder))
 }

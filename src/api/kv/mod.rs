@@ -28,10 +28,11 @@ mod target;
 mod time;
 mod txn;
 pub(crate) mod txn_result;
-mod update;
 mod usage;
 mod value;
 mod watch;
+mod write;
+mod write_result;
 
 use std::sync::Arc;
 
@@ -167,15 +168,15 @@ async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response,
             Err(problem::bad_request("Only a folder has a usage: end the path with /, or use /kv?prefix=PREFIX&usage."))
         }
         (Target::Key(key), &Method::GET) => value::get(context, key).await,
-        (Target::Key(key), &Method::PUT) => value::put(context, key, body).await,
-        (Target::Key(key), &Method::DELETE) => Box::pin(value::delete(context, key, body)).await,
-        (Target::Key(key), &Method::POST) => Box::pin(update::post(context, key, body)).await,
+        (Target::Key(key), &Method::PUT) => write::put(context, key, body).await,
+        (Target::Key(key), &Method::DELETE) => write::delete(context, key, body).await,
+        (Target::Key(key), &Method::POST) => Box::pin(write::post(context, key, body)).await,
         (Target::Key(_), _) => Err(problem::method_not_allowed("GET, HEAD, PUT, DELETE, POST")),
         (Target::Folder(prefix), &Method::GET) => match context.parameters.switch("usage", false)? {
             true => Box::pin(usage::show(context, prefix)).await,
             false => Box::pin(folder::list(context, Target::Folder(prefix))).await,
         },
-        (Target::Folder(prefix), &Method::DELETE) => Box::pin(folder::delete(context, prefix, body)).await,
+        (Target::Folder(prefix), &Method::DELETE) => Box::pin(write::delete_folder(context, prefix, body)).await,
         (Target::Folder(_), _) => Err(problem::method_not_allowed("GET, HEAD, DELETE")),
         (target @ Target::Selection { .. }, _) => Box::pin(folder::list(context, target)).await,
         (Target::Transaction, _) => Box::pin(txn::execute(context, body)).await,

@@ -17,7 +17,7 @@ use super::{
     problem::{self, Failure, bad_request},
     target::decode_name,
     usage::write_named,
-    value::Written,
+    write_result::Deleted,
 };
 use crate::{
     api::codec::{
@@ -105,7 +105,7 @@ async fn remove(mut context: Context<'_>, prefix: Bytes, body: Body) -> Result<R
         outcome => outcome?,
     }
     let revision = services.kv.revision();
-    context.json(StatusCode::OK, &Written::deleted(revision, 1), revision)
+    context.json(StatusCode::OK, &Deleted { revision, deleted: 1 }, revision)
 }
 
 /// Writes a quota. A missing limit is `null` if the request has `named` it, which confirms its removal.

@@ -5,16 +5,14 @@
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
-use hyper::{Method, header::HeaderValue};
+use hyper::Method;
 use tokio::time::timeout;
 
 use super::{
     conditions,
     context::Context,
-    forbidden,
-    problem::{self, Failure, bad_request, conditions_failed, unavailable},
-    txn_result::{failed_entries, results},
-    value::revision_of,
+    problem::{self, Failure, bad_request, unavailable},
+    write_result,
 };
 use crate::{
     api::{
@@ -23,14 +21,16 @@ use crate::{
         websocket::Client,
     },
     error::ApiError,
-    service::simple_txn::{self, TxnError},
+    service::{
+        Txn, Write, WriteResult,
+        simple_txn::{self, TxnError},
+    },
 };
 
 pub(super) async fn execute(mut context: Context<'_>, body: Body) -> Result<Response, Failure> {
     check(&context)?;
-    let (mut text, revision) = run(&mut context, body).await?;
-    text.push(b'\n');
-    Ok(context.respond(HeaderValue::from_static("application/json"), text, revision))
+    let result = run(&mut context, body).await?;
+    write_result::respond(context, result)
 }
 
 /// Checks the request for a socket, and counts the socket towards the limit on streams.
@@ -54,8 +54,8 @@ pub(super) async fn execute_message(mut context: Context<'_>, client: &mut Clien
         Ok(message) => message?,
     };
     context.call.restart();
-    let (text, _) = within(context.call.deadline(), async { Ok(run(&mut context, message.into()).await) }).await??;
-    Ok(context.call.hold(text).await?)
+    let result = within(context.call.deadline(), async { Ok(run(&mut context, message.into()).await) }).await??;
+    Ok(context.call.hold(write_result::text(result)?).await?)
 }
 
 fn check(context: &Context<'_>) -> Result<(), Failure> {
@@ -63,27 +63,20 @@ fn check(context: &Context<'_>) -> Result<(), Failure> {
     conditions::refuse(context.headers(), "Put the conditions of a transaction into its field 'if'.")
 }
 
-/// Returns the text of the result, and the revision.
-async fn run(context: &mut Context<'_>, body: Body) -> Result<(Vec<u8>, i64), Failure> {
+async fn run(context: &mut Context<'_>, body: Body) -> Result<WriteResult, Failure> {
     let body = context.read_body(body).await?;
     let api = context.api;
     let parse = || simple_txn::parse(&body, api.limits.items_max, |id| api.services.lease.resolve(id));
-    let (txn, mut extension) = match parse() {
+    let (request, extension) = match parse() {
         Ok(parsed) => parsed,
         Err(TxnError::TooManyItems) => return Err(ApiError::TooManyOps.into()),
         Err(TxnError::Invalid(reason)) => return Err(bad_request(format!("The body is not a transaction: {reason}."))),
     };
-    let compare = txn.compare.clone();
-    let forms = Vec::from_iter(txn.success.iter().map(simple_txn::result_form));
-    if !extension.is_empty() {
-        context.require_extensions("a step with 'ttl' or 'add'").await?;
+    match context.call.write(Write::Txn(Box::new(Txn { request, extension }))).await {
+        // Parses the body again, so that a permitted request needs no copy of its steps.
+        Err(ApiError::PermissionDenied) if let Ok((request, _)) = parse() => {
+            Err(api.services.kv.explain_txn_denial(&context.call.caller, request).into())
+        }
+        result => Ok(result?),
     }
-    let response = context.execute_txn(txn, &mut extension).await.map_err(|error| match error {
-        ApiError::PermissionDenied => parse().map_or(error, |(txn, _)| forbidden::of_txn(context.call, txn)),
-        error => error,
-    })?;
-    if !response.succeeded {
-        return Err(conditions_failed(failed_entries(&compare, &response.responses)));
-    }
-    Ok((results(&response, &forms, &extension), revision_of(response.header)))
 }

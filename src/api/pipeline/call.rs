@@ -1,7 +1,8 @@
 //! The steps of a call, in every front end: metering, options, credentials, deadline, memory, the guard against a
 //! shutdown, stage times, and the log record.
 //!
-//! A step that every call needs belongs in [`Call::admit`], [`Call::execute`] or [`Call::finish`].
+//! A step that every call needs belongs in [`Call::admit`] or [`Call::finish`], or in both [`Call::execute`] and
+//! [`Call::write`].
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use futures_util::future::BoxFuture;
 use http_body::Body as _;
 use hyper::{
     HeaderMap, StatusCode, Version,
-    header::{EXPECT, HeaderName},
+    header::EXPECT,
 };
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -22,7 +23,7 @@ use super::{
 };
 use crate::{
     api::{
-        codec::{compression::Reserved, headers::set_text, reply::add_advice},
+        codec::{compression::Reserved, reply::add_advice},
         connection::{
             connections::{self, Connection},
             exchange::Exchange,
@@ -38,15 +39,9 @@ use crate::{
     apply::Reservation,
     error::ApiError,
     limits::LimitKind,
-    member::NO_WAY_BACK,
-    members::FEATURE_LEVEL,
     metrics::{Stage, StageTimes},
-    proto::etcdserverpb::ResponseHeader,
-    service::{Caller, Count, UnaryResponse},
+    service::{Caller, Count, UnaryResponse, Write, WriteResult},
 };
-
-/// Header with a text for the person who has made the call.
-pub(crate) const WARNING_HEADER: &str = "revgate-warning";
 
 /// Prefix of the routes of gRPC's health probes.
 const PROBE_ROUTES: &str = "/grpc.health.";
@@ -100,9 +95,6 @@ pub(crate) fn serve(
     let (head, body) = request.into_parts();
     // The future of an `async fn` would hold the call and the request twice.
     async move {
-        let members = &call.api().services.core.members;
-        let held_level =
-            Some(members.feature_level()).filter(|level| *level < FEATURE_LEVEL && !members.is_new_store());
         let result = match call.admit(&head.headers).await {
             Ok(()) => within(call.deadline, handle(&mut call, head, body)).await,
             Err(error) => Err(error),
@@ -122,11 +114,6 @@ pub(crate) fn serve(
             Ok(response) => (response, None),
             Err(error) => (fail(&call, &error), Some(error)),
         };
-        let level = call.api().services.core.members.feature_level();
-        if held_level.is_some_and(|held| held < level) {
-            let warning = format!("the feature level has risen to {level}: {NO_WAY_BACK}");
-            set_text(response.headers_mut(), HeaderName::from_static(WARNING_HEADER), &warning);
-        }
         if let Some(error @ ApiError::TooManyRequests) = &error {
             add_advice(response.headers_mut(), call.advice(error));
         }
@@ -294,24 +281,35 @@ impl Call {
         let services = if may_wait { &self.api().services } else { &self.api().services_without_waiting };
         let execution = request.execute(services, &self.caller);
         let answer = if R::WAITS_FOR_CLIENTS { self.wait(execution).await? } else { execution.await? };
-        let header = answer.response.header().copied();
-        Ok(self.executed(answer, header))
+        let revision = answer.response.header().map(|header| header.revision);
+        Ok(self.executed(answer, revision))
     }
 
-    /// Like [`Call::execute`], for a request that is no RPC.
+    /// Like [`Call::execute`], for a write of `/kv`.
+    pub(crate) async fn write(&mut self, write: Write) -> Result<WriteResult, ApiError> {
+        self.record.request_parsed();
+        self.record.write(&write);
+        let kv = &self.connection.api().services.kv;
+        self.memory.reserve(kv.write_memory(&write)).await?;
+        let answer = kv.write(&self.caller, write).await?;
+        let revision = answer.response.revision;
+        Ok(self.executed(answer, Some(revision)))
+    }
+
+    /// Like [`Call::execute`], for any other request that is no RPC.
     pub(crate) async fn run<T>(
         &mut self,
         execution: impl Future<Output = Result<UnaryResponse<T>, ApiError>>,
     ) -> Result<T, ApiError> {
         self.record.request_parsed();
         let answer = execution.await?;
-        Ok(self.executed(answer, self.api().services.core.current_header()))
+        Ok(self.executed(answer, Some(self.api().services.kv.revision())))
     }
 
-    fn executed<T>(&mut self, answer: UnaryResponse<T>, header: Option<ResponseHeader>) -> T {
-        self.record.request_executed(header.as_ref());
+    fn executed<T>(&mut self, answer: UnaryResponse<T>, revision: Option<i64>) -> T {
+        self.record.executed_at(std::time::Instant::now(), revision);
         if let Some(stages) = answer.stages {
-            let revision = header.map_or(0, |header| header.revision);
+            let revision = revision.unwrap_or(0);
             let reservation = answer.memory.filter(|reserved| reserved.bytes() > self.memory.bytes() as u64);
             self.write = Some(AppliedWrite { revision, stages, reservation });
         }

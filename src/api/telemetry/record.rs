@@ -14,6 +14,7 @@ use crate::{
     limits::{Client, LogLimit, LoggedRange},
     metrics::StageTimes,
     proto::etcdserverpb::{self as pb, request_op::Request as Operation},
+    service::{Add, Write},
 };
 
 /// Longest key prefix in a log line, in bytes.
@@ -225,6 +226,18 @@ impl CallRecord {
         self.details.range = operation;
         self.details.compares = Some(request.compare.len());
         self.details.operations = Some(request.success.len() + request.failure.len());
+    }
+
+    pub(crate) fn write(&mut self, write: &Write) {
+        match write {
+            Write::Put(put) => {
+                self.key(&put.key, &[]);
+                self.details.value_bytes = Some(put.value.len());
+            }
+            Write::Delete { key, .. } | Write::Add(Add { key, .. }) | Write::Renew { key, .. } => self.key(key, &[]),
+            Write::DeleteRange { key, range_end } => self.key(key, range_end),
+            Write::Txn(txn) => self.txn(&txn.request),
+        }
     }
 
     /// Records the number of keys that match the request.

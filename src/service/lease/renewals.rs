@@ -34,7 +34,7 @@ impl LeaseService {
 
     /// Asks another member that is the leader to renew the lease of a key, if the key is still the same there. Returns
     /// the TTL, or `None` if the caller must read the key again.
-    pub(crate) async fn keep_key_alive(&self, caller: &Caller, kv: KeyValue) -> Option<i64> {
+    pub(in crate::service) async fn keep_key_alive(&self, caller: &Caller, kv: KeyValue) -> Option<i64> {
         let condition = Some(Condition { key: kv.key, mod_revision: kv.mod_revision });
         match self.core.send_renewals(caller, &[kv.lease], condition).await? {
             Response::Renewal(response) => response.ttls.first().copied(),
@@ -43,7 +43,7 @@ impl LeaseService {
     }
 
     /// Returns true if another member is the leader, and renews the leases.
-    pub(crate) fn has_remote_leader(&self) -> bool {
+    pub(in crate::service) fn has_remote_leader(&self) -> bool {
         let core = &self.core;
         core.admit(WorkKind::Expire).is_ok() && ![0, core.members.local_id()].contains(&core.leader())
     }

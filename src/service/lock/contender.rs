@@ -76,9 +76,23 @@ pub(crate) struct Queued {
 }
 
 impl LockService {
+    /// Prepares a client that holds a lock for as long as its socket is open.
+    pub(crate) async fn socket_contender(
+        &self,
+        caller: &Caller,
+        name: Bytes,
+        ttl_secs: i64,
+        claim: Option<&[u8]>,
+    ) -> Result<Contender, ApiError> {
+        self.waiters.core.require_extensions(caller, "'hold'").await?;
+        // A client without permission must not keep a socket open.
+        self.holder(caller, &name).await?;
+        self.contender(caller, name, Some(ttl_secs), claim, true)
+    }
+
     /// Prepares a client. Its leases have an owner if it has a claim, or if it `is_held` by a socket. The caller must
     /// have checked that the feature level allows this.
-    pub(crate) fn contender(
+    pub(super) fn contender(
         &self,
         caller: &Caller,
         name: Bytes,

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::Deserialize;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -19,7 +20,10 @@ use crate::{
     member::{Caller, UnaryResponse},
     memory::{Use, costs::LOCK_REQUEST_BYTES},
     proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
-    service::LockService,
+    service::{
+        LockService,
+        kv::conditions::{Condition, Conditions},
+    },
 };
 
 /// A longer wait counts as this one, so that its deadline can be computed.
@@ -49,14 +53,28 @@ pub(crate) struct HeldLock {
     pub(crate) ttl: Option<i64>,
 }
 
-/// The holders whose lock a release may end.
+/// Request to release a lock.
+#[derive(Debug, Default)]
+pub(crate) struct ReleaseRequest {
+    pub(crate) name: Bytes,
+    /// Text that must identify the holder, unless it is empty.
+    pub(crate) holder: Bytes,
+    /// Conditions on the key of the holder.
+    pub(crate) conditions: Conditions,
+    /// True to release a lock with a TTL although the request names no holder.
+    pub(crate) is_forced: bool,
+}
+
+/// The outcome of a [`ReleaseRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Releasable {
-    Any,
-    /// A holder whose lock does not expire.
-    WithoutTtl,
-    /// The holder whose key has this revision.
-    Revision(i64),
+pub(crate) enum Release {
+    Done,
+    /// No client holds the lock.
+    Free,
+    /// The request means another holder than the one whose key has this revision, which is 0 for a free lock.
+    Unmet(i64),
+    /// The request names no holder, but the lock has a TTL. It may have expired, and passed to another client.
+    HolderRequired,
 }
 
 /// The acquired lock, or the text of its holder.
@@ -128,7 +146,11 @@ impl LockService {
         if error != ApiError::LockSessionExpired && !held.response.is_continued {
             let released = match claim {
                 Some(_) => contender.holding.end().await,
-                None => self.release(caller, &request.name, Some(held.response.revision)).await.map(drop),
+                None => {
+                    let conditions = Conditions(vec![Condition::Revision(held.response.revision)]);
+                    let request = ReleaseRequest { name: request.name.clone(), conditions, ..Default::default() };
+                    self.release(caller, request).await.map(drop)
+                }
             };
             if let Err(error) = released {
                 tracing::warn!(%error, "failed to release a lock that its client did not receive");
@@ -187,41 +209,43 @@ impl LockService {
         Ok(format!("The key '{key}' blocks this lock, because it is below its name. Choose another name.\n").into())
     }
 
-    /// Releases a lock. Returns false if the lock is free. With `revision`, releases the lock only if its key has this
-    /// revision, and otherwise returns the actual revision as an error.
+    /// Releases a lock.
     pub(crate) async fn release(
         &self,
         caller: &Caller,
-        name: &[u8],
-        revision: Option<i64>,
-    ) -> Result<Result<bool, i64>, ApiError> {
-        Ok(self.release_timed(caller, name, revision.map_or(Releasable::Any, Releasable::Revision)).await?.response)
-    }
-
-    /// Like [`LockService::release`], with the stages of the write.
-    pub(crate) async fn release_timed(
-        &self,
-        caller: &Caller,
-        name: &[u8],
-        releasable: Releasable,
-    ) -> Result<UnaryResponse<Result<bool, i64>>, ApiError> {
+        request: ReleaseRequest,
+    ) -> Result<UnaryResponse<Release>, ApiError> {
+        let ReleaseRequest { name, holder, conditions, is_forced } = request;
+        let names_no_holder = conditions.is_empty() && holder.trim_ascii().is_empty();
         loop {
-            let Some(owner) = self.holder(caller, name).await?.1 else { return Ok(Ok(false).into()) };
-            let is_releasable = match releasable {
-                Releasable::Any => true,
-                Releasable::WithoutTtl => owner.lease == 0,
-                Releasable::Revision(revision) => owner.mod_revision == revision,
+            let Some(owner) = self.holder(caller, &name).await?.1 else {
+                return Ok(if conditions.allow(0) { Release::Free } else { Release::Unmet(0) }.into());
             };
-            if !is_releasable {
-                return Ok(Err(owner.mod_revision).into());
+            let is_other_holder = !holder.is_empty() && !is_same_holder(&holder, &owner.value);
+            if is_other_holder || !conditions.allow(owner.mod_revision) {
+                return Ok(Release::Unmet(owner.mod_revision).into());
+            }
+            if names_no_holder && !is_forced && owner.lease != 0 {
+                return Ok(Release::HolderRequired.into());
             }
             // A repeated claim can give the key a TTL, so the command requires the version that was checked.
             let answer = self.waiters.delete_if_unchanged(caller, owner).await?;
             if answer.response.succeeded {
-                return Ok(answer.map(|_| Ok(true)));
+                return Ok(answer.map(|_| Release::Done));
             }
         }
     }
+}
+
+/// Returns true if two texts identify the same holder. For Terraform's texts, the field `ID` decides.
+pub(crate) fn is_same_holder(claimed: &[u8], holder: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct LockInfo {
+        #[serde(rename = "ID")]
+        id: String,
+    }
+    let id = |text| serde_json::from_slice(text).ok().map(|LockInfo { id }| id);
+    claimed.trim_ascii() == holder.trim_ascii() || id(claimed).is_some_and(|claimed| Some(claimed) == id(holder))
 }
 
 /// Acquires the lock, and waits in the queue if necessary. At the deadline, returns the key that still blocks it.

@@ -9,7 +9,7 @@ use super::{cluster::Member, scenarios::scenario};
 use crate::{
     consensus::sim::spawn,
     error::ApiError,
-    service::{Caller, HeldLock, HoldRequest},
+    service::{Caller, HeldLock, HoldRequest, Release, ReleaseRequest},
 };
 
 const TTL: Duration = Duration::from_secs(3);
@@ -32,7 +32,8 @@ fn hold(
 }
 
 async fn release(member: &Member) {
-    assert_eq!(member.services.lock.release(&Caller::default(), b"job", None).await, Ok(Ok(true)));
+    let request = ReleaseRequest { name: "job".into(), is_forced: true, ..Default::default() };
+    assert_eq!(member.services.lock.release(&Caller::default(), request).await.unwrap().response, Release::Done);
 }
 
 #[test]

@@ -36,3 +36,4 @@ mod source;
 mod stack;
 mod status;
 mod upgrade;
+mod writes;
