@@ -26,7 +26,7 @@ use super::{
     problem::{self, Failure, Problem, RequestKind, bad_request, unavailable},
     target::Target,
     txn,
-    watch::{self, Opened, WatchStream},
+    watch::{self, Opened, StreamedWatch},
 };
 use crate::{
     api::{
@@ -56,7 +56,7 @@ struct ErrorMessage<'a> {
 
 /// The work of a socket that stays open.
 enum Purpose {
-    Watch(Box<WatchStream>),
+    Watch(Box<StreamedWatch>),
     Hold(Box<Hold>),
 }
 
@@ -214,7 +214,7 @@ async fn transact(
     Ok(())
 }
 
-async fn send_events(client: &mut Client<'_>, watch: &mut WatchStream) -> Result<Option<()>, ApiError> {
+async fn send_events(client: &mut Client<'_>, watch: &mut StreamedWatch) -> Result<Option<()>, ApiError> {
     let mut gathered_bytes = 0;
     loop {
         let frames = tokio::select! {
@@ -232,7 +232,7 @@ async fn send_events(client: &mut Client<'_>, watch: &mut WatchStream) -> Result
 }
 
 /// Returns the failure that tells a client what to do after the end of its watch.
-fn explain(error: ApiError, watch: &mut WatchStream) -> Failure {
+fn explain(error: ApiError, watch: &mut StreamedWatch) -> Failure {
     match error {
         ApiError::WatchRefused(_) | ApiError::TokenEnded | ApiError::NoIssuerKeys => {
             watch.take_revocation().map_or_else(|| unavailable(error.to_string()), Failure::from)

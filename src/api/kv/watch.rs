@@ -60,7 +60,7 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 
 /// A watch that has passed all checks.
 pub(super) enum Opened {
-    Stream(Box<WatchStream>),
+    Stream(Box<StreamedWatch>),
     LongPoll { keys: Box<WatchedKeys>, since: Option<i64>, wait: Duration },
 }
 
@@ -114,7 +114,7 @@ pub(super) async fn open(context: &mut Context<'_>, target: Target, format: Even
     if !matches!(phase, Phase::Changes(_)) {
         keys.reserve()?;
     }
-    Ok(Opened::Stream(Box::new(WatchStream {
+    Ok(Opened::Stream(Box::new(StreamedWatch {
         keys,
         with_initial,
         began_at,
@@ -159,7 +159,7 @@ pub(super) async fn watch(mut context: Context<'_>, target: Target, format: Even
 const NOW: i64 = -1;
 
 /// A streamed watch.
-pub(super) struct WatchStream {
+pub(super) struct StreamedWatch {
     pub(super) keys: WatchedKeys,
     with_initial: bool,
     /// Revision at which the watch began, if the client must still receive this revision.
@@ -180,7 +180,7 @@ enum Phase {
     Changes(Box<Changes>),
 }
 
-impl WatchStream {
+impl StreamedWatch {
     /// Returns true if the next part is ready, so that it can share a write with the last one.
     pub(super) fn is_ready(&self) -> bool {
         matches!(&self.phase, Phase::Changes(changes) if changes.are_ready())

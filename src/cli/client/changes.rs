@@ -16,7 +16,7 @@ use super::{
     retry::{self, despite_outage, despite_overload},
     socket::Socket,
     warnings::Warnings,
-    watch::{WatchStream, watch_request},
+    watch::{WatchConnection, watch_request},
 };
 use crate::proto::etcdserverpb::{
     RangeRequest, WatchProgressRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
@@ -69,7 +69,7 @@ pub(in crate::cli) struct Changes<'a> {
 
 #[derive(Debug)]
 struct Connection {
-    stream: WatchStream,
+    stream: WatchConnection,
     member: usize,
     /// Time without a message after which the connection is replaced. A socket notices silence by itself.
     silence_max: Duration,
@@ -271,12 +271,12 @@ impl<'a> Changes<'a> {
         let mut silence_max = client.timeout();
         if let Some(path) = &self.selection {
             let watch = Box::pin(PlainWatch::open(client, path, self.range.0.clone(), self.next_revision)).await?;
-            return Ok(connection(WatchStream::of_plain(watch), silence_max));
+            return Ok(connection(WatchConnection::of_plain(watch), silence_max));
         }
         if self.login_retries < LOGIN_RETRIES_MAX {
             let request = encode(&WatchRequest { request_union: Some(create.clone()) });
             match Socket::open(client, LIVE_PATH, request).await? {
-                Ok(socket) => return Ok(connection(WatchStream::of_socket(socket), Duration::MAX)),
+                Ok(socket) => return Ok(connection(WatchConnection::of_socket(socket), Duration::MAX)),
                 // A socket may soon work.
                 Err(
                     StatusCode::TOO_MANY_REQUESTS
@@ -291,6 +291,6 @@ impl<'a> Changes<'a> {
         }
         let bookmark = self.needs_bookmark.then_some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         let requests = Vec::from_iter([create].into_iter().chain(bookmark));
-        Ok(connection(WatchStream::open_at(client, LIVE_PATH, &requests).await?, silence_max))
+        Ok(connection(WatchConnection::open_at(client, LIVE_PATH, &requests).await?, silence_max))
     }
 }

@@ -33,5 +33,5 @@ pub(super) use self::{
     password::{read_password, read_piped_password},
     retry::{despite_outage, despite_overload},
     warnings::Warnings,
-    watch::{WatchStream, watch_request},
+    watch::{WatchConnection, watch_request},
 };

@@ -18,7 +18,7 @@ use crate::{
 
 /// A stream of messages from one connection.
 #[derive(Debug)]
-pub(in crate::cli) struct WatchStream(Transport);
+pub(in crate::cli) struct WatchConnection(Transport);
 
 #[derive(Debug)]
 enum Transport {
@@ -27,28 +27,31 @@ enum Transport {
     Plain(PlainWatch),
 }
 
-impl WatchStream {
+impl WatchConnection {
     /// Opens a stream with several requests.
-    pub(in crate::cli) async fn open(client: &Client, requests: &[RequestUnion]) -> Result<WatchStream, ClientError> {
-        WatchStream::open_at(client, "/v3/watch", requests).await
+    pub(in crate::cli) async fn open(
+        client: &Client,
+        requests: &[RequestUnion],
+    ) -> Result<WatchConnection, ClientError> {
+        WatchConnection::open_at(client, "/v3/watch", requests).await
     }
 
     pub(super) async fn open_at(
         client: &Client,
         path: &str,
         requests: &[RequestUnion],
-    ) -> Result<WatchStream, ClientError> {
+    ) -> Result<WatchConnection, ClientError> {
         let lines = requests.iter().map(|request| encode(&WatchRequest { request_union: Some(request.clone()) }));
         let response = client.open(path, Vec::from_iter(lines.map(Vec::from)).join(&b'\n').into()).await?;
-        Ok(WatchStream(Transport::Lines(Lines::of(response))))
+        Ok(WatchConnection(Transport::Lines(Lines::of(response))))
     }
 
-    pub(super) fn of_socket(socket: Socket) -> WatchStream {
-        WatchStream(Transport::Socket(Box::new(socket)))
+    pub(super) fn of_socket(socket: Socket) -> WatchConnection {
+        WatchConnection(Transport::Socket(Box::new(socket)))
     }
 
-    pub(super) fn of_plain(watch: PlainWatch) -> WatchStream {
-        WatchStream(Transport::Plain(watch))
+    pub(super) fn of_plain(watch: PlainWatch) -> WatchConnection {
+        WatchConnection(Transport::Plain(watch))
     }
 
     /// Waits for the next message. Returns `None` at the end of the stream. Can be canceled without losing data.

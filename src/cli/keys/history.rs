@@ -22,7 +22,7 @@ use super::{
 use crate::{
     cli::{
         client::{
-            Change, Client, ClientError, ClientFlags, CommandError, WatchError, WatchStream, despite_overload,
+            Change, Client, ClientError, ClientFlags, CommandError, WatchConnection, WatchError, despite_overload,
             watch_request,
         },
         output::{self, write},
@@ -138,8 +138,10 @@ async fn changes_since(
 ) -> Result<Vec<Change>, WatchError> {
     let create = watch_request((key.clone(), Bytes::new()), start_revision);
     let requests = [create, RequestUnion::ProgressRequest(WatchProgressRequest {})];
-    let opened =
-        time::timeout(client.timeout(), despite_overload(client, async || WatchStream::open(client, &requests).await));
+    let opened = time::timeout(
+        client.timeout(),
+        despite_overload(client, async || WatchConnection::open(client, &requests).await),
+    );
     let mut stream = opened.await.map_err(|_| client.timed_out(client.timeout()))??;
     let mut changes: Vec<Change> = Vec::new();
     let limit = if last_revision.is_some() { client.timeout() } else { QUIET };

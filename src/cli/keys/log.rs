@@ -21,7 +21,7 @@ use super::{
 use crate::{
     cli::{
         backup::source::{self, SourceFlags},
-        client::{Change, Client, ClientError, ClientFlags, CommandError, WatchError, WatchStream, watch_request},
+        client::{Change, Client, ClientError, ClientFlags, CommandError, WatchConnection, WatchError, watch_request},
         output::{self, write, write_error},
     },
     features::backup::{self, BackupError, Logged},
@@ -182,7 +182,7 @@ impl Log<'_> {
     async fn list(&mut self) -> Result<(), CommandError> {
         let create = watch_request(self.target.range(), self.listed + 1);
         let requests = [create, RequestUnion::ProgressRequest(WatchProgressRequest {})];
-        let mut stream = WatchStream::open(self.client, &requests).await?;
+        let mut stream = WatchConnection::open(self.client, &requests).await?;
         let mut waited = Duration::ZERO;
         while self.listed < self.end {
             let Ok(response) = time::timeout(QUIET, stream.next()).await else {

@@ -11,7 +11,7 @@ use tokio::time;
 use super::target::Target;
 use crate::{
     cli::{
-        client::{Client, ClientError, CommandError, WatchError, WatchStream, query_value, watch_request},
+        client::{Client, ClientError, CommandError, WatchConnection, WatchError, query_value, watch_request},
         output::{terminal, write_error},
     },
     clock::{Clock as _, DOUBT_MILLIS_MAX, SystemClock},
@@ -174,7 +174,7 @@ fn compacted(state: &str, oldest: Option<i64>) -> CommandError {
 
 /// Returns the reason why a watch cannot begin at a revision. In etcd's API, a refused read names none.
 async fn watch_refusal(client: &Client, target: &Target, revision: i64) -> Option<WatchError> {
-    let mut stream = WatchStream::open(client, &[watch_request(target.range(), revision)]).await.ok()?;
+    let mut stream = WatchConnection::open(client, &[watch_request(target.range(), revision)]).await.ok()?;
     loop {
         match stream.next().await {
             Ok(Some(response)) if response.created => {}

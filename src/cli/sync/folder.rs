@@ -10,7 +10,7 @@ use super::{files::Keys, origin::Origin};
 use crate::{
     cli::{
         client::{
-            Change, Changes, Client, ClientError, Update, WatchError, WatchStream, despite_outage, watch_request,
+            Change, Changes, Client, ClientError, Update, WatchConnection, WatchError, despite_outage, watch_request,
         },
         keys::{Pages, Target},
     },
@@ -143,7 +143,7 @@ impl Reader<'_> {
     /// Returns true if the store has compacted a revision, and false if it has never had it. A read refuses both alike,
     /// but a watch names the reason.
     async fn is_compacted(&self, revision: i64) -> Result<bool, ClientError> {
-        let mut stream = WatchStream::open(self.client, &[watch_request(self.target.range(), revision)]).await?;
+        let mut stream = WatchConnection::open(self.client, &[watch_request(self.target.range(), revision)]).await?;
         loop {
             match stream.next().await {
                 Ok(Some(response)) if response.created => {}
