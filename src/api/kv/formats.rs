@@ -2,6 +2,7 @@
 
 use base64_simd::STANDARD;
 use hyper::header::HeaderValue;
+use percent_encoding::percent_encode_byte;
 use serde_json::value::RawValue;
 
 use super::{
@@ -139,7 +140,7 @@ impl ListFormat for FolderWriter {
 /// Writes a name as one line of text. Percent-encodes control characters, bytes that are not valid UTF-8, and a percent
 /// sign that would look like such an encoding.
 fn write_line_name(out: &mut Vec<u8>, name: &[u8]) {
-    let encode = |out: &mut Vec<u8>, byte: &u8| out.extend_from_slice(format!("%{byte:02X}").as_bytes());
+    let encode = |out: &mut Vec<u8>, byte: &u8| out.extend_from_slice(percent_encode_byte(*byte).as_bytes());
     for chunk in name.utf8_chunks() {
         let mut rest = chunk.valid().as_bytes();
         while let [byte, after @ ..] = rest {
