@@ -1,9 +1,6 @@
 //! Command line of `revgate`. The default command, `revgate serve`, runs a member. The other commands are tools that
 //! work on files or call members.
 //!
-//! Flags that also exist in etcd have the same names as there. Each flag can also be set with an environment variable
-//! `REVGATE_<FLAG>` or `ETCD_<FLAG>`, or a key in the configuration file; `config_sources` merges them.
-//!
 //! Each tool has its own submodule. `server::offline` does the work on files, and `server::process` runs a member.
 //!
 //! Types that derive clap's traits have the parameter `LAZY`, only to be generic. The compiler then generates no code
@@ -40,7 +37,7 @@ use self::{
         config_sources,
         config_sources::{MergedFlags, SourcesError},
         flags::{LogFormat, LogLevel, ServeFlags},
-        logging, settings,
+        logging,
     },
 };
 use crate::{config::Settings, server};
@@ -113,7 +110,7 @@ pub fn run() -> ExitCode {
     server::panic_hook::install();
     #[cfg(target_env = "gnu")]
     crate::memory::allocator::limit_arenas();
-    let root = help::arranged(Cli::command());
+    let root = definition();
     let mut args: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = as_etcd::run_without_member(&mut args) {
         return code;
@@ -157,23 +154,20 @@ pub fn run() -> ExitCode {
         Command::Exec(command) => command.run(),
         Command::Sync(flags) => sync::run(&flags),
         Command::Admin(command) => command.run(),
-        Command::Completions(flags) => manual::completions(&flags, help::arranged(Cli::command())),
-        Command::Man(flags) => manual::man(&flags, help::arranged(Cli::command())),
+        Command::Completions(flags) => manual::completions(&flags, definition()),
+        Command::Man(flags) => manual::man(&flags, definition()),
     }
+}
+
+/// Returns all commands with their flags and help texts.
+pub(crate) fn definition() -> clap::Command {
+    help::arranged(Cli::command())
 }
 
 /// Sets up logging, and validates the settings of a member.
 fn member_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Settings, String> {
     logging::init(flags.log_level, flags.log_format, &flags.log_outputs).map_err(|error| merged.error_text(&error))?;
-    checked_config(flags, merged)
-}
-
-/// Logs the warnings about the settings of a member, and validates the settings.
-fn checked_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Settings, String> {
-    merged.warnings.iter().for_each(|warning| tracing::warn!(%warning, "setting ignored or probably wrong"));
-    let config = merged.to_settings(flags)?;
-    settings::check_existing(flags, &config).map_err(|error| merged.error_text(&error))?;
-    Ok(config)
+    merged.to_start_settings(flags)
 }
 
 /// Prints clap's message, which is an error or the requested help, and returns the exit code.
@@ -190,7 +184,8 @@ fn with_default_command(mut args: Vec<OsString>) -> Vec<OsString> {
     const GLOBAL_FLAGS: [&str; 4] = ["-h", "--help", "-V", "--version"];
     let first = args.get(1).map(|arg| arg.to_string_lossy());
     // The help of `etcd` lists the flags of a member.
-    let is_global = |first: &str| GLOBAL_FLAGS.contains(&first) && (first == "-V" || !as_etcd::is_named_etcd(&args));
+    let is_global =
+        |first: &str| GLOBAL_FLAGS.contains(&first) && (first == "-V" || !config_sources::is_named_etcd(&args));
     if first.is_none_or(|first| first.starts_with('-') && !is_global(&first)) {
         args.insert(args.len().min(1), "serve".into());
     }

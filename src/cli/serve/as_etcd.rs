@@ -1,16 +1,14 @@
 //! The command line of the program under the name `etcd`, as packages, units and manifests of etcd call it.
 
-use std::{ffi::OsString, path::Path, process::ExitCode};
+use std::{ffi::OsString, process::ExitCode};
 
 use crate::{
-    cli::output::{self, EXIT_USAGE},
+    cli::{
+        output::{self, EXIT_USAGE},
+        serve::config_sources::is_named_etcd,
+    },
     service::SERVER_VERSION,
 };
-
-/// Returns true if the first word of the command line is a program named `etcd`.
-pub(in crate::cli) fn is_named_etcd(args: &[OsString]) -> bool {
-    args.first().and_then(|program| Path::new(program).file_name()).is_some_and(|name| name == "etcd")
-}
 
 /// Handles the calls of etcd that start no member. Returns `None` for all others.
 pub(in crate::cli) fn run_without_member(args: &mut [OsString]) -> Option<ExitCode> {

@@ -34,7 +34,6 @@ use self::{
     names::{long_name, settings_flags},
 };
 use super::{
-    as_etcd::is_named_etcd,
     flags::ServeFlags,
     settings::{self, FlagError},
 };
@@ -88,7 +87,7 @@ pub(in crate::cli) struct Setting {
     pub(in crate::cli) name: String,
     /// Effective value; `None` if no source sets a value and there is no default.
     pub(in crate::cli) value: Option<String>,
-    pub(super) origin: Origin,
+    pub(in crate::cli) origin: Origin,
 }
 
 /// A parsed command line, merged with the other sources if the command has the flags of `serve`.
@@ -101,7 +100,7 @@ pub(in crate::cli) struct MergedFlags {
     /// Warnings about settings that have no effect.
     pub(in crate::cli) warnings: Vec<String>,
     /// Settings that a member without data must refuse, each with its source and with advice.
-    pub(super) first_start_errors: Vec<String>,
+    pub(in crate::cli) first_start_errors: Vec<String>,
     /// True if the program was started under the name `etcd`.
     pub(in crate::cli) is_named_etcd: bool,
     /// The settings of traces that have no flag.
@@ -124,6 +123,14 @@ impl MergedFlags {
         settings.is_connections_max_given =
             self.settings.iter().any(|setting| setting.name == "max-connections" && setting.origin != Origin::Default);
         settings.tracing = settings.tracing.map(|of_flags| otel_variables::complete(of_flags, &self.tracing));
+        Ok(settings)
+    }
+
+    /// Logs the warnings, and returns the settings of a member that is about to start.
+    pub(in crate::cli) fn to_start_settings(&self, flags: &ServeFlags) -> Result<Settings, String> {
+        self.warnings.iter().for_each(|warning| tracing::warn!(%warning, "setting ignored or probably wrong"));
+        let settings = self.to_settings(flags)?;
+        settings::check_existing(flags, &settings).map_err(|error| self.error_text(&error))?;
         Ok(settings)
     }
 
@@ -193,6 +200,11 @@ pub(in crate::cli) fn read(
     };
     let settings = settings_flags(command).map(setting).collect();
     Ok(MergedFlags { matches, settings, warnings: merger.warnings, first_start_errors, is_named_etcd, tracing })
+}
+
+/// Returns true if the first word of the command line is a program named `etcd`.
+pub(in crate::cli) fn is_named_etcd(args: &[OsString]) -> bool {
+    args.first().and_then(|program| Path::new(program).file_name()).is_some_and(|name| name == "etcd")
 }
 
 /// Returns the subcommand that the first words of the command line select, and the number of these words.

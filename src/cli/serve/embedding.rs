@@ -2,13 +2,10 @@
 
 use std::ffi::OsString;
 
-use clap::{CommandFactory as _, FromArgMatches as _};
+use clap::{Args as _, Command, FromArgMatches as _};
 
 use super::{config_sources, flags::ServeFlags};
-use crate::{
-    cli::{Cli, checked_config, help},
-    config::{InvalidFlags, Settings},
-};
+use crate::config::{InvalidFlags, Settings};
 
 impl InvalidFlags {
     fn new(error: impl ToString) -> InvalidFlags {
@@ -35,7 +32,9 @@ impl Settings {
     /// `--log-format` and `--log-outputs` are refused, because they would have no effect.
     pub fn from_flags(flags: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Settings, InvalidFlags> {
         let args = ["revgate".into(), "serve".into()].into_iter().chain(flags.into_iter().map(Into::into)).collect();
-        let merged = config_sources::read(&help::arranged(Cli::command()), args, []).map_err(InvalidFlags::new)?;
+        let serve = <ServeFlags>::augment_args(Command::new("serve"));
+        let root = Command::new("revgate").args_override_self(true).subcommand(serve);
+        let merged = config_sources::read(&root, args, []).map_err(InvalidFlags::new)?;
         let flags =
             ServeFlags::from_arg_matches(config_sources::innermost(&merged.matches)).map_err(InvalidFlags::new)?;
         if flags.log_format.is_some() || flags.log_outputs != "stderr" {
@@ -44,6 +43,6 @@ impl Settings {
                  program's tracing subscriber",
             ));
         }
-        checked_config(&flags, &merged).map_err(InvalidFlags)
+        merged.to_start_settings(&flags).map_err(InvalidFlags)
     }
 }

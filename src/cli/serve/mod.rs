@@ -1,4 +1,7 @@
-//! The command line of a member: flags, their sources, and their conversion to settings.
+//! The flags of a member, their sources, and their conversion to settings.
+//!
+//! Flags that also exist in etcd have the same names as there. Each flag can also be set with an environment variable
+//! `REVGATE_<FLAG>` or `ETCD_<FLAG>`, or a key in the configuration file.
 
 pub(super) mod as_etcd;
 pub(super) mod auth_token;

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use clap::{CommandFactory as _, FromArgMatches as _};
+use clap::FromArgMatches as _;
 
 use super::{environment::variable_name, *};
-use crate::cli::{Cli, Command as CliCommand, help};
+use crate::cli;
 
 /// Writes `text` to a configuration file, and merges its settings with those from flags and environment variables.
 fn read_with(text: impl AsRef<[u8]>, flags: &[&str], variables: &[&str]) -> Result<MergedFlags, String> {
@@ -15,7 +15,7 @@ fn read_with(text: impl AsRef<[u8]>, flags: &[&str], variables: &[&str]) -> Resu
     let mut args: Vec<OsString> = ["revgate", "serve", "--config-file"].map(Into::into).to_vec();
     args.push(path.clone().into());
     args.extend(flags.iter().map(Into::into));
-    let command = help::arranged(Cli::command());
+    let command = cli::definition();
     let pairs = variables.iter().map(|variable| variable.split_once('=').unwrap_or((variable, "")));
     let read = super::read(&command, args, pairs.map(|(name, value)| (name.into(), value.into())));
     let shown = path.display().to_string();
@@ -41,8 +41,7 @@ fn setting<'a>(merged: &'a MergedFlags, name: &str) -> (Option<&'a str>, String)
 
 /// Returns the settings that a member would get.
 fn config_of(merged: &MergedFlags) -> Result<crate::config::Settings, String> {
-    let cli = Cli::from_arg_matches(&merged.matches).expect("what was read");
-    let CliCommand::Serve(flags) = cli.command else { panic!("another command") };
+    let flags = <ServeFlags>::from_arg_matches(innermost(&merged.matches)).expect("what was read");
     merged.to_settings(&flags)
 }
 
@@ -217,7 +216,7 @@ fn variables_of_kubernetes_services_are_no_settings() {
 
 #[test]
 fn an_empty_value_of_any_flag_in_any_source_means_the_default() {
-    let root = help::arranged(Cli::command());
+    let root = cli::definition();
     let names = settings_flags(root.find_subcommand("serve").expect("the command")).map(long_name);
     // The ids of a cluster depend on its token, which may be empty. An empty password is refused.
     let others = [CONFIG_FILE, "initial-cluster-token", "root-password"];
@@ -320,7 +319,7 @@ fn errors_found_after_merging_name_the_line_too() {
 
 #[test]
 fn reports_a_missing_file() {
-    let command = help::arranged(Cli::command());
+    let command = cli::definition();
     let args = ["revgate", "serve", "--config-file", "no/such.yaml"].map(OsString::from).to_vec();
     let error = super::read(&command, args, []).expect_err("no file");
     assert!(error.to_string().starts_with("no/such.yaml: No such file"), "{error}");

@@ -64,9 +64,7 @@ fn the_manual_shows_the_table() {
 
 #[test]
 fn each_flag_has_one_class_and_works_exactly_if_serve_has_it() {
-    use clap::CommandFactory as _;
-
-    let root = crate::cli::help::arranged(crate::cli::Cli::command());
+    let root = crate::cli::definition();
     let serve = root.find_subcommand("serve").expect("the command");
     let mut seen = BTreeSet::new();
     for (class, names) in FLAGS {

@@ -1,18 +1,17 @@
 //! Tests of the conversion from flags to settings: defaults, limits and error texts.
 
-use clap::Parser;
+use clap::FromArgMatches as _;
 
 use super::*;
 use crate::{
-    cli::{Cli, serve::flags::LogFormat},
+    cli::serve::flags::LogFormat,
     config::{Allowed, AuthTokens, TlsFiles, TlsVersion, Transport},
 };
 
 fn flags(args: &[&str]) -> ServeFlags {
-    match Cli::try_parse_from(["revgate", "serve"].iter().chain(args)).expect("flags that parse").command {
-        crate::cli::Command::Serve(flags) => *flags,
-        other => panic!("{other:?} is not what was asked for"),
-    }
+    let matches = crate::cli::definition().try_get_matches_from(["revgate", "serve"].iter().chain(args));
+    let matches = matches.expect("flags that parse");
+    ServeFlags::from_arg_matches(matches.subcommand_matches("serve").expect("the command")).expect("the flags of serve")
 }
 
 pub(super) fn config_of(args: &[&str]) -> Result<Settings, String> {
