@@ -2,6 +2,14 @@
 //!
 //! No function in this module waits for the disk.
 
+pub(super) mod allocation;
+pub(super) mod commit_queue;
+pub(super) mod pressure;
+pub(super) mod progress;
+pub(super) mod reclaim;
+pub(super) mod replacement;
+pub(super) mod thread;
+
 use std::{
     sync::{
         Arc,
@@ -12,13 +20,11 @@ use std::{
 
 use prometheus::IntGauge;
 
-use super::{
-    BucketWrite, Callback, LogPosition, MvccError, Replacement, StoreOptions,
-    commit_queue::{CommitQueue, CompactionRequest, PendingWrites},
-    compaction_debt::CompactionDebt,
-};
+use self::commit_queue::{CommitQueue, CompactionRequest, PendingWrites};
+use super::{BucketWrite, Callback, LogPosition, MvccError, Replacement, StoreOptions};
 use crate::{
     memory::MemoryAccount,
+    mvcc::compaction::debt::CompactionDebt,
     space::{Effect, SpaceAccount},
     sync::{Condvar, Mutex, MutexGuard},
 };

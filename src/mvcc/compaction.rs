@@ -10,6 +10,11 @@
 //! that need the lock of the index run on the backend thread. Deletions run on a low-priority thread, which holds no
 //! such lock, unless the apply loop waits for them.
 
+pub(super) mod debt;
+pub(super) mod history_size;
+pub(super) mod obsolete;
+pub(super) mod replay;
+
 use std::{
     mem,
     sync::{Arc, atomic::Ordering},
@@ -18,17 +23,21 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    BucketWrite, Callback, MvccError, Revision, buckets,
-    commit_queue::CompactionRequest,
-    index::ResumeKey,
-    obsolete::ObsoleteRecords,
-    progress::{CompactionPhase, CompactionProgress},
-    shared::Shared,
-    stamps,
-    stored_sums::SummedTx,
+use self::obsolete::ObsoleteRecords;
+use super::{BucketWrite, Callback, MvccError, Revision, buckets, index::ResumeKey, shared::Shared};
+use crate::{
+    background::BackgroundThread,
+    bolt,
+    mvcc::{
+        backend::{
+            commit_queue::CompactionRequest,
+            progress::{CompactionPhase, CompactionProgress},
+        },
+        integrity::stored_sums::SummedTx,
+        time::stamps,
+    },
+    sync::RwLockWriteGuard,
 };
-use crate::{background::BackgroundThread, bolt, sync::RwLockWriteGuard};
 
 /// Number of keys compacted in the index in one step.
 const INDEX_STEP_KEYS: usize = 256;

@@ -6,7 +6,13 @@
 //! That method reads each key several times: from the page cache if the file is small, and otherwise from a copy. If
 //! the memory cannot hold the keys, `restore_in_order` builds the index instead.
 
+pub(super) mod arriving_keys;
 pub(super) mod census;
+pub(super) mod in_order;
+pub(super) mod index_file;
+pub(super) mod key_scan;
+pub(super) mod key_sort;
+pub(super) mod saved_index;
 
 use std::{
     iter,
@@ -19,31 +25,37 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    LogPosition, MvccError, Revision,
-    buckets::{self, STORAGE_VERSION},
-    checksum,
-    digest::{Digests, KeySums},
-    index::{Index, Part, REVISION_START_BYTES},
-    jumps::Jumps,
+use self::{
+    in_order,
     key_scan::{
         IndexMemory, Keys, KeysWanted, PARTS_PER_THREAD_MIN, PROGRESS_LOG_INTERVAL, RESTORE_THREADS_MAX, Verified,
         marked, part_starts, scan_part,
     },
     key_sort::{CopiedKeys, ScannedRevisions, StoredRevision, sort_by_key},
+};
+use super::{
+    LogPosition, MvccError, Revision,
+    buckets::{self, STORAGE_VERSION},
+    index::{Index, Part, REVISION_START_BYTES},
+    jumps::Jumps,
     key_value::stored_key,
-    restore_in_order,
     revision::REVISION_MAX,
-    stored_sums::{StoredSums, Sums},
-    tables::{self, Tables, table_of},
-    values::KeyBucket,
-    verify::{self, ScannedBlocks},
 };
 use crate::{
     bolt,
     memory::{
         LIMIT_BYTES_MIN, Share,
         costs::{LEASE_PEAK_BYTES, found_attachment_bytes},
+    },
+    mvcc::{
+        backup::tables::{self, Tables, table_of},
+        integrity::{
+            checksum,
+            digest::{Digests, KeySums},
+            stored_sums::{StoredSums, Sums},
+            verify::{self, ScannedBlocks},
+        },
+        read::values::KeyBucket,
     },
     sync::Mutex,
 };
@@ -188,7 +200,7 @@ pub(super) fn open_known(
     };
     let (keys, Verified { blocks, damaged }) = match sorted {
         Some(read) => read,
-        None => restore_in_order::read(&wanted, memory)?,
+        None => in_order::read(&wanted, memory)?,
     };
     let Keys { index, lease_attachments, sums: key_sums, last_put, omitted_bytes } = keys;
     if started.elapsed() >= PROGRESS_LOG_INTERVAL {

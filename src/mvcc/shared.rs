@@ -23,23 +23,29 @@ use bytes::Bytes;
 use super::{
     BucketWrite, KeyChange, KeyRange, KeyValueRef, LogPosition, MvccError, StoreOptions,
     backend::Backend,
-    digest::{Digests, KeySums},
-    faults::Faults,
     index::{Index, KeyState},
-    journal::Journal,
     jumps::Jumps,
     key_value::stored_key,
-    open_reads::ReadRegistry,
-    progress::{CompactionProgress, ReclaimStatus},
-    recent_changes::RecentChanges,
-    stamps::{RecentStamps, Stamp},
-    stored_sums::{StoredSums, SummedTx},
-    values::{KeyBucket, Location},
 };
 use crate::{
     bolt,
     memory::{MemoryAccount, Use},
     metrics::Metrics,
+    mvcc::{
+        backend::progress::{CompactionProgress, ReclaimStatus},
+        backup::journal::Journal,
+        integrity::{
+            digest::{Digests, KeySums},
+            faults::Faults,
+            stored_sums::{StoredSums, SummedTx},
+        },
+        read::{
+            open_reads::ReadRegistry,
+            recent_changes::RecentChanges,
+            values::{KeyBucket, Location},
+        },
+        time::stamps::{RecentStamps, Stamp},
+    },
     proto::{backup::StateDigest, mvccpb},
     space::{Effect, SpaceAccount},
     sync::{Mutex, RwLock},

@@ -6,7 +6,7 @@ use super::packed::reserve;
 use crate::{
     mvcc::{
         KeyMeta, Revision,
-        checksum::{self, CHECKSUM_BITS},
+        integrity::checksum::{self, CHECKSUM_BITS},
     },
     usage::Usage,
 };

@@ -6,15 +6,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::super::{
-    KeyRange, KeyValueRef, MvccError, Revision, Spans, Window, buckets, checksum,
-    jumps::Jumps,
-    restore,
-    stamps::{self, RecentStamps, StampRun},
-    tables::Tables,
-};
+use super::super::{KeyRange, KeyValueRef, MvccError, Revision, Spans, Window, buckets, jumps::Jumps, restore};
 use crate::{
     bolt,
+    mvcc::{
+        backup::tables::Tables,
+        integrity::checksum,
+        time::stamps::{self, RecentStamps, StampRun},
+    },
     proto::{backup::RevisionRecord, mvccpb::KeyValue},
 };
 

@@ -5,11 +5,10 @@ use std::{collections::HashMap, ops::ControlFlow};
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::super::{
-    KeyValueRef, MvccError, REVISION_BYTES, Revision, Store, buckets, hash, key_value::stored_key, restore,
-};
+use super::super::{KeyValueRef, MvccError, REVISION_BYTES, Revision, Store, buckets, key_value::stored_key, restore};
 use crate::{
     bolt,
+    mvcc::integrity::hash,
     proto::{mvccpb::KeyValue, revgatepb::ImportedChange},
 };
 

@@ -15,9 +15,9 @@ use crate::{
     mvcc::{
         MvccError,
         index::{Index, KeyState},
-        key_scan::scan_part,
-        values::KeyBucket,
-        verify::ScannedBlocks,
+        integrity::verify::ScannedBlocks,
+        read::values::KeyBucket,
+        restore::key_scan::scan_part,
     },
 };
 

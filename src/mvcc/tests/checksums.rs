@@ -344,7 +344,7 @@ fn the_last_changes_of_a_file_are_missing_only_from_another_history() {
     let last_changes = |store: &Store, path: &Path| {
         commit(store);
         store.close().unwrap();
-        crate::mvcc::last_changes(&crate::bolt::Db::open_read_only(&disk, path).unwrap()).unwrap()
+        crate::mvcc::integrity::last_changes(&crate::bolt::Db::open_read_only(&disk, path).unwrap()).unwrap()
     };
     let [(_dir, path, closed), (_same_dir, _, same), (_other_dir, other_path, other)] = [filled(), filled(), filled()];
     for (store, value) in [(&closed, "own"), (&same, "own"), (&other, "other")] {

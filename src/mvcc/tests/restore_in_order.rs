@@ -4,10 +4,7 @@ use super::{
     checksums::{commit, compact, damage},
     *,
 };
-use crate::mvcc::{
-    key_scan::IndexMemory,
-    restore::{Contents, census, open_within},
-};
+use crate::mvcc::restore::{Contents, census, key_scan::IndexMemory, open_within};
 
 pub(super) fn open_file(path: &Path) -> bolt::Db {
     bolt::Db::open(Arc::new(RealDisk), path, &bolt::Options { map_bytes_max: MAP_BYTES_MAX }).unwrap()

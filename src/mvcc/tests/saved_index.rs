@@ -7,7 +7,7 @@ use super::{
     restore_in_order::{describe, open_file, restored, write_at_random},
     *,
 };
-use crate::mvcc::{key_scan::IndexMemory, restore::open_known, saved_index::load};
+use crate::mvcc::restore::{key_scan::IndexMemory, open_known, saved_index::load};
 
 const ANY_MEMORY: IndexMemory = IndexMemory::Within(u64::MAX);
 
