@@ -10,7 +10,7 @@ use super::admin;
 /// Headings, each with the id of its first option. A heading also covers the options that follow in [`ServeFlags`], up
 /// to the next heading.
 ///
-/// [`ServeFlags`]: super::serve::flags::ServeFlags
+/// [`ServeFlags`]: crate::server::flags::serve::ServeFlags
 const OPTION_HEADINGS: [(&str, &str); 12] = [
     ("config_file", "Data"),
     ("listen_client_urls", "Listening"),

@@ -7,8 +7,10 @@
 //! for the methods that update flags, which are half of the derived code and are never called.
 
 mod admin;
+mod as_etcd;
 mod backup;
 mod client;
+mod config_print;
 mod diagnostics;
 mod exec;
 mod help;
@@ -16,7 +18,6 @@ mod keys;
 mod migrate;
 mod output;
 mod process;
-mod serve;
 mod snapshot;
 mod sync;
 mod upgrade;
@@ -27,20 +28,24 @@ use std::{ffi::OsString, process::ExitCode};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use self::{
+    as_etcd,
     client::leading_options,
+    config_print::{self, ConfigCommand},
     diagnostics::{check, doctor, inspect, status},
     help::manual,
     output::{EXIT_USAGE, failed},
-    serve::{
-        as_etcd, config_print,
-        config_print::ConfigCommand,
-        config_sources,
-        config_sources::{MergedFlags, SourcesError},
-        flags::{LogFormat, LogLevel, ServeFlags},
+};
+use crate::{
+    config::Settings,
+    server,
+    server::{
+        flags::{
+            serve::{LogFormat, LogLevel, ServeFlags},
+            sources::{self, MergedFlags, SourcesError},
+        },
         logging,
     },
 };
-use crate::{config::Settings, server};
 
 /// A durable, watchable key-value store with etcd v3's API: gRPC, and JSON over HTTP and WebSocket.
 #[derive(Debug, Parser)]
@@ -121,7 +126,7 @@ pub fn run() -> ExitCode {
         crate::memory::allocator::limit_kept_blocks();
     }
     let root = if args.iter().any(|arg| arg == "-h") { help::with_common_options(root) } else { root };
-    let merged = match config_sources::read(&root, args, std::env::vars_os()) {
+    let merged = match sources::read(&root, args, std::env::vars_os()) {
         Ok(merged) => merged,
         Err(SourcesError::CommandLine(error)) => return print_clap_message(&error),
         Err(SourcesError::Value(error)) => return failed(error, EXIT_USAGE),
@@ -184,8 +189,7 @@ fn with_default_command(mut args: Vec<OsString>) -> Vec<OsString> {
     const GLOBAL_FLAGS: [&str; 4] = ["-h", "--help", "-V", "--version"];
     let first = args.get(1).map(|arg| arg.to_string_lossy());
     // The help of `etcd` lists the flags of a member.
-    let is_global =
-        |first: &str| GLOBAL_FLAGS.contains(&first) && (first == "-V" || !config_sources::is_named_etcd(&args));
+    let is_global = |first: &str| GLOBAL_FLAGS.contains(&first) && (first == "-V" || !sources::is_named_etcd(&args));
     if first.is_none_or(|first| first.starts_with('-') && !is_global(&first)) {
         args.insert(args.len().min(1), "serve".into());
     }

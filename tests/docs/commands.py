@@ -28,7 +28,7 @@ FOREIGN_FLAGS = set(
 # In these files, a flag without a program is a flag of revgate.
 MANUAL = re.compile(r"docs/.*|README\.md|CHANGELOG\.md|grafana/runbook\.md")
 # The suite etcd_flags checks the flags after this mark.
-ETCD_FLAGS = "<!-- The rest of this page is generated from src/cli/serve/etcd_flags/"
+ETCD_FLAGS = "<!-- The rest of this page is generated from src/server/flags/etcd_flags/"
 PLACEHOLDER = re.compile(r"[A-Z][A-Z_.-]*|.*[$…].*")
 
 

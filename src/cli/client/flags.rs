@@ -17,10 +17,10 @@ use super::{
     password::read_password,
 };
 use crate::{
-    cli::serve::urls,
     config::FollowConfig,
     input::{lowercase_scheme, parse_duration, text::without_line_break},
     proto::etcdserverpb::AuthenticateRequest,
+    server::flags::urls,
     shell,
 };
 

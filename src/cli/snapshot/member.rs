@@ -8,9 +8,11 @@ use clap::{
 };
 
 use crate::{
-    cli::serve::{settings, urls},
     mvcc::JumpPlan,
-    server::offline::{RestoreOptions, RestoreReport},
+    server::{
+        flags::{settings, urls},
+        offline::{RestoreOptions, RestoreReport},
+    },
     shell::{option, quote},
 };
 

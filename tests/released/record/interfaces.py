@@ -49,7 +49,7 @@ def settings(program, source):
     table = subprocess.check_output([program, "config", "print"], text=True, env={})
     names = [line.split()[0] for line in table.splitlines()[2:]]
     yield from (f"setting {name}" for name in names)
-    code = (source / "src/cli/serve/flags.rs").read_text()
+    code = (source / "src/server/flags/serve.rs").read_text()
     for alias, field in re.findall(r'\balias = "([\w-]+)"(?:(?!///).)*?pub(?:\(.*?\))? (\w+):', code, re.DOTALL):
         yield f"spelling {field.replace('_', '-')} --{alias}=1"
     for enum, body in re.findall(r"enum (\w+) \{(.*?)\n}", code, re.DOTALL):
