@@ -19,8 +19,8 @@ use prost_reflect::{
 };
 use protox::Compiler;
 
-const PROTO_DIR: &str = "src/proto";
-const INCLUDE_DIRS: [&str; 2] = ["src/proto/etcd", PROTO_DIR];
+const PROTO_DIR: &str = "src/base/proto";
+const INCLUDE_DIRS: [&str; 2] = ["src/base/proto/etcd", PROTO_DIR];
 const PROTO_FILES: [&str; 9] = [
     "kv.proto",
     "auth.proto",
@@ -32,7 +32,7 @@ const PROTO_FILES: [&str; 9] = [
     "raft.proto",
     "revgate/peer.proto",
 ];
-/// Messages with a password, a hash or a token. `src/proto/secrets.rs` implements their `Debug` without these fields.
+/// Messages with a password, a hash or a token. `src/base/proto/secrets.rs` implements their `Debug` without these fields.
 const SECRETS: [&str; 7] = [
     ".peerpb.RenewalRequest",
     ".authpb.User",

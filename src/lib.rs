@@ -21,43 +21,16 @@
 //!     `compression`, `shell`, `sort`, `sync`, `version`
 
 mod api;
-mod apply;
-mod auth;
-mod background;
-mod bolt;
+mod base;
 mod cli;
-mod client;
-mod clock;
-mod compression;
-pub mod config;
-mod consensus;
-mod disk;
-mod error;
+mod cluster;
 mod features;
-mod input;
-mod kubernetes;
-mod lease;
-mod limits;
-mod member;
-mod members;
-mod memory;
-mod metrics;
-mod mvcc;
-mod proto;
+mod net;
 pub mod server;
 mod service;
-mod sha256;
-mod shell;
-mod sort;
-mod space;
-mod sync;
-mod task;
+mod store;
 #[doc(hidden)]
 pub mod testing;
-mod usage;
-mod version;
-mod wal;
-mod watch;
 
 /// The entry point of the program.
 #[doc(hidden)]

@@ -2,10 +2,13 @@
 
 use std::{error::Error, path::Path, sync::Arc};
 
-pub use crate::proto::{etcdserverpb, grpc, mvccpb, v3lockpb};
+pub use crate::base::proto::{etcdserverpb, grpc, mvccpb, v3lockpb};
 #[cfg(any(test, fuzzing))]
-pub use crate::{api::fuzz, kubernetes::fuzz::kubernetes_object as fuzz_kubernetes_object};
-use crate::{background, bolt, disk::RealDisk, members, metrics::Metrics, mvcc::buckets};
+pub use crate::{api::fuzz, base::kubernetes::fuzz::kubernetes_object as fuzz_kubernetes_object};
+use crate::{
+    base::{background, metrics::Metrics},
+    store::{bolt, disk::RealDisk, members, mvcc::buckets},
+};
 
 #[cfg(feature = "instructions")]
 #[path = "../benches/instructions/operations/mod.rs"]

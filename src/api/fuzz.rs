@@ -12,7 +12,10 @@ use super::{
     codec::{mapping::REWRITERS, split::Splitter},
     request::{credentials, options},
 };
-use crate::{auth::JwtTokens, clock::SystemClock, error::Code};
+use crate::{
+    base::{clock::SystemClock, error::Code},
+    store::auth::JwtTokens,
+};
 
 /// Reads a text as a message of the type that the first byte selects. If the text is accepted, the message must be the
 /// same after it was written and read again.
@@ -98,5 +101,5 @@ pub fn frames(data: &[u8]) {
 
 /// Reads the bytes as the commands of a log entry, which may be compressed.
 pub fn entry(data: &[u8]) {
-    crate::consensus::compressed_commands::fuzz(data);
+    crate::cluster::consensus::compressed_commands::fuzz(data);
 }

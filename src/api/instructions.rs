@@ -8,9 +8,11 @@ use super::{
     },
 };
 use crate::{
-    error::ApiError,
-    mvcc::KeyValueRef,
-    proto::{etcdserverpb as pb, mvccpb},
+    base::{
+        error::ApiError,
+        proto::{etcdserverpb as pb, mvccpb},
+    },
+    store::mvcc::KeyValueRef,
 };
 
 /// Reads a put.

@@ -21,7 +21,7 @@ mod grpc;
 pub(crate) mod instructions;
 mod json;
 mod kv;
-mod net;
+mod listen;
 mod operator;
 mod peer;
 mod pipeline;
@@ -44,16 +44,18 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub(crate) use self::{
     connection::state::Api,
-    net::{
-        dial::{connect_tcp, dialer},
+    listen::{
+        listener::{ListenSocket, Protocols, Serves},
         panics::front_end_panics,
-        tls::self_signed::ensure as ensure_self_signed,
+        workers::Workers,
     },
+    peer::PeerServer,
     routing::split::ClientRequests,
+    telemetry::trace::{Tracing, TracingError},
 };
 use self::{
     connection::{limits::Connections, shedding},
-    net::{
+    listen::{
         connection_memory::ConnectionMemory,
         descriptors::ConnectionLimits,
         listener::{Acceptor, Accepts},
@@ -62,16 +64,11 @@ use self::{
     routing::accept::{Listener, accept},
     telemetry::record::CallLog,
 };
-pub(crate) use self::{
-    net::{
-        listener::{ListenSocket, Protocols, Serves},
-        tls::Tls,
-        workers::Workers,
-    },
-    peer::PeerServer,
-    telemetry::trace::{Tracing, TracingError},
+pub(crate) use crate::net::{
+    dial::{connect_tcp, dialer},
+    tls::{ClientTls, TlsError},
+    tls_acceptor::{Tls, self_signed::ensure as ensure_self_signed},
 };
-pub(crate) use crate::client::tls::{ClientTls, TlsError};
 // Formats that the command line shares with the API.
 pub(crate) use self::{
     codec::{
@@ -85,7 +82,10 @@ pub(crate) use self::{
     },
     request::options::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT},
 };
-use crate::{config::Settings, input::format_bytes, memory::Use, metrics::Metrics, service::Services, task};
+use crate::{
+    base::{config::Settings, input::format_bytes, memory::Use, metrics::Metrics, task},
+    service::Services,
+};
 
 /// A listener that is already bound.
 #[derive(Debug)]

@@ -23,7 +23,7 @@ pub(in crate::cli) fn run_without_member(args: &mut [OsString]) -> Option<ExitCo
     }
     if args.iter().any(|arg| arg == "--version" || arg == "-version") {
         // Installers search for the first line.
-        output::print(&format!("etcd Version: {SERVER_VERSION}\nrevgate {}\n", crate::version::TEXT));
+        output::print(&format!("etcd Version: {SERVER_VERSION}\nrevgate {}\n", crate::base::version::TEXT));
         return Some(ExitCode::SUCCESS);
     }
     args.iter_mut().filter(|arg| *arg == "-help").for_each(|arg| *arg = "--help".into());

@@ -36,9 +36,9 @@ use self::{
     output::{EXIT_USAGE, failed},
 };
 use crate::{
-    config::Settings,
-    server,
+    base::config::Settings,
     server::{
+        self,
         flags::{
             serve::{LogFormat, LogLevel, ServeFlags},
             sources::{self, MergedFlags, SourcesError},
@@ -51,7 +51,7 @@ use crate::{
 #[derive(Debug, Parser)]
 #[command(
     name = "revgate",
-    version = crate::version::TEXT,
+    version = crate::base::version::TEXT,
     about,
     after_help = "Without a command, `revgate` means `revgate serve`.",
     // As in etcd, the last one wins if a flag is repeated.
@@ -114,7 +114,7 @@ enum Command<const LAZY: bool = true> {
 pub fn run() -> ExitCode {
     server::panic_hook::install();
     #[cfg(target_env = "gnu")]
-    crate::memory::allocator::limit_arenas();
+    crate::base::memory::allocator::limit_arenas();
     let root = definition();
     let mut args: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = as_etcd::run_without_member(&mut args) {
@@ -123,7 +123,7 @@ pub fn run() -> ExitCode {
     let args = with_default_command(leading_options::moved_behind_command(&root, args));
     #[cfg(target_env = "gnu")]
     if args.get(1).is_some_and(|command| command == "serve") {
-        crate::memory::allocator::limit_kept_blocks();
+        crate::base::memory::allocator::limit_kept_blocks();
     }
     let root = if args.iter().any(|arg| arg == "-h") { help::with_common_options(root) } else { root };
     let merged = match sources::read(&root, args, std::env::vars_os()) {

@@ -23,8 +23,8 @@ use self::{
     usage::UsageService,
 };
 use crate::{
-    member::Core,
-    proto::{peerpb::member_report::Finding, profile::MemberCheck},
+    base::proto::{peerpb::member_report::Finding, profile::MemberCheck},
+    cluster::node::Core,
 };
 
 /// A failed step of a background task, with a text for the operator.

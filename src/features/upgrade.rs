@@ -16,12 +16,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    error::ApiError,
-    input::format_age,
-    member::{Caller, Core, WorkKind, audit::AuditedChange},
-    members::FEATURE_LEVEL,
-    proto::profile::Hold,
-    sync::Mutex,
+    base::{error::ApiError, input::format_age, proto::profile::Hold, sync::Mutex},
+    cluster::node::{Caller, Core, WorkKind, audit::AuditedChange},
+    store::members::FEATURE_LEVEL,
 };
 
 /// Longest time between two questions of the leader during a hold.

@@ -20,19 +20,23 @@ use tokio::time::{Instant, sleep, timeout};
 use super::error::MemberError;
 use crate::{
     api::PeerServer,
-    apply::ReplicatedState,
-    config::{FirstStart, Settings},
-    consensus::{ConsensusError, Identity, PeerCall, read_membership_refusal},
-    disk::{self, Disk, OpenMode},
-    error::ApiError,
-    members::{Member, Members},
-    mvcc::{LogPosition, Store},
-    proto::peerpb::{
-        BootstrapRecord, ControlRequest, ControlResponse, Empty, JoinRequest, control_request::Request,
-        control_response::Response, join_request::Repair,
+    base::{
+        config::{FirstStart, Settings},
+        error::ApiError,
+        proto::peerpb::{
+            BootstrapRecord, ControlRequest, ControlResponse, Empty, JoinRequest, control_request::Request,
+            control_response::Response, join_request::Repair,
+        },
+        shell,
     },
-    shell,
-    wal::Wal,
+    cluster::consensus::{ConsensusError, Identity, PeerCall, read_membership_refusal},
+    store::{
+        apply::ReplicatedState,
+        disk::{self, Disk, OpenMode},
+        members::{Member, Members},
+        mvcc::{LogPosition, Store},
+        wal::Wal,
+    },
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -22,8 +22,10 @@ pub use self::{
 };
 use crate::{
     api::Api,
-    error::ApiError,
-    proto::etcdserverpb::{self as pb, response_op::Response},
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{self as pb, response_op::Response},
+    },
     service::{Caller, Count, NameFilter, RangeRead, read_error, run_blocking},
 };
 

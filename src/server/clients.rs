@@ -6,8 +6,7 @@ use super::{
 };
 use crate::{
     api::{ClientRequests, HttpServer, Serves, Tls, Tracing},
-    config::Settings,
-    metrics::Metrics,
+    base::{config::Settings, metrics::Metrics},
     service::Services,
 };
 

@@ -15,8 +15,8 @@ use super::{
     wal_link,
 };
 use crate::{
-    config::Settings,
-    disk::{Disk, File, OpenMode, RealDisk, create_store_dir, is_copied_on_btrfs, reservation_limit},
+    base::config::Settings,
+    store::disk::{Disk, File, OpenMode, RealDisk, create_store_dir, is_copied_on_btrfs, reservation_limit},
 };
 
 /// Maximum number of bytes read from the lock file to find the process that holds it.

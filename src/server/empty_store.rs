@@ -16,13 +16,13 @@ use super::{
 };
 use crate::{
     api::PeerServer,
-    apply::ReplicatedState,
-    config::{FirstStart, Settings},
-    disk::create_store_dir,
+    base::{
+        config::{FirstStart, Settings},
+        metrics::Metrics,
+    },
+    cluster::node::is_unused,
     features::repair::Past,
-    member::is_unused,
-    metrics::Metrics,
-    mvcc::LogPosition,
+    store::{apply::ReplicatedState, disk::create_store_dir, mvcc::LogPosition},
 };
 
 /// Time for the other members to open their files and respond, in election timeouts.

@@ -26,12 +26,17 @@ use super::{
 };
 use crate::{
     api::dialer,
-    apply::{Applier, ReplicatedState},
-    auth::{AuthStore, oidc::OidcTokens},
-    bolt::{self, Db},
-    config::{OidcConfig, QUOTA_DEFAULT_BYTES, RootPassword, Settings},
-    consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
-    disk::Disk,
+    base::{
+        config::{OidcConfig, QUOTA_DEFAULT_BYTES, RootPassword, Settings},
+        input::text,
+        memory::{BORROWED_EVENTS_BYTES_MAX, CATCH_UP_BYTES_MAX, LIMIT_BYTES_MIN, WATCH_STREAM_BYTES_MAX},
+        metrics::Metrics,
+        task,
+    },
+    cluster::{
+        consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
+        node::{Core, spawn_blocking},
+    },
     features::{
         backup::BackupThreads,
         follow::Link,
@@ -39,19 +44,18 @@ use crate::{
         repair::{Past, RepairSite as _},
         upgrade::saved_run_time,
     },
-    input::text,
-    lease::Lessor,
-    member::Core,
-    member::spawn_blocking,
-    members::Members,
-    memory::BORROWED_EVENTS_BYTES_MAX,
-    memory::{CATCH_UP_BYTES_MAX, LIMIT_BYTES_MIN, WATCH_STREAM_BYTES_MAX},
-    metrics::Metrics,
-    mvcc::{IndexFile, LogPosition, ReclaimOptions, Store, StoreOptions},
     service::{BackgroundTasks, Services},
-    task,
-    wal::{Wal, WalError},
-    watch::{Hub, HubOptions},
+    store::{
+        apply::{Applier, ReplicatedState},
+        auth::{AuthStore, oidc::OidcTokens},
+        bolt::{self, Db},
+        disk::Disk,
+        lease::Lessor,
+        members::Members,
+        mvcc::{IndexFile, LogPosition, ReclaimOptions, Store, StoreOptions},
+        wal::{Wal, WalError},
+        watch::{Hub, HubOptions},
+    },
 };
 
 /// Address space reserved for the data file if it has no quota, in bytes.

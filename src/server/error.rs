@@ -10,11 +10,9 @@ use thiserror::Error;
 
 use crate::{
     api::{TlsError, TracingError},
-    bolt::BoltError,
-    consensus::ConsensusError,
-    mvcc::MvccError,
-    shell,
-    wal::WalError,
+    base::shell,
+    cluster::consensus::ConsensusError,
+    store::{bolt::BoltError, mvcc::MvccError, wal::WalError},
 };
 
 /// Usual page size of bbolt, in bytes. Used to estimate the position of a page in the file.
@@ -101,7 +99,7 @@ pub(crate) enum MemberError {
     #[error(
         "the cluster uses feature level {level}, and this version supports only {}: install the newer version again, \
          or see \"Downgrade\" in docs/cluster.md",
-        crate::members::FEATURE_LEVEL
+        crate::store::members::FEATURE_LEVEL
     )]
     NewerCluster { level: u64 },
     /// The members of a new cluster have different data.

@@ -13,16 +13,20 @@ use tokio::runtime::Builder;
 use super::{error::MemberError, listen};
 use crate::{
     api::{ClientRequests, PeerServer, Serves},
-    apply::{Applier, ReplicatedState},
-    background,
-    clock::{Clock, SystemClock},
-    config::Settings,
-    consensus::{Consensus, ConsensusError, ConsensusOptions, Transport},
-    disk::Disk,
-    members::Members,
-    memory,
-    metrics::Metrics,
-    task::block_on,
+    base::{
+        background,
+        clock::{Clock, SystemClock},
+        config::Settings,
+        memory,
+        metrics::Metrics,
+        task::block_on,
+    },
+    cluster::consensus::{Consensus, ConsensusError, ConsensusOptions, Transport},
+    store::{
+        apply::{Applier, ReplicatedState},
+        disk::Disk,
+        members::Members,
+    },
 };
 
 /// The parts from which a host starts Raft.
@@ -129,7 +133,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::{disk::RealDisk, server::identity};
+    use crate::{server::identity, store::disk::RealDisk};
 
     #[test]
     fn a_dropped_peer_server_has_freed_its_port() {

@@ -12,12 +12,16 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    bolt::{BoltError, Db, ReadTx},
-    config::{InitialCluster, Settings},
-    consensus::{Identity, restored_voters},
-    members::{self, FEATURE_LEVEL, Member, Members},
-    mvcc::{BucketWrite, LogPosition, buckets, reset_log_position, stored_position, verify_small_buckets},
-    proto::etcdserverpb::AlarmMember,
+    base::{
+        config::{InitialCluster, Settings},
+        proto::etcdserverpb::AlarmMember,
+    },
+    cluster::consensus::{Identity, restored_voters},
+    store::{
+        bolt::{BoltError, Db, ReadTx},
+        members::{self, FEATURE_LEVEL, Member, Members},
+        mvcc::{BucketWrite, LogPosition, buckets, reset_log_position, stored_position, verify_small_buckets},
+    },
 };
 
 use super::error::MemberError;

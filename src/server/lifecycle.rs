@@ -22,12 +22,14 @@ use super::{
     roster::Roster,
 };
 use crate::{
-    client::Backoff,
-    config::{FirstStart, Settings},
+    base::{
+        config::{FirstStart, Settings},
+        metrics::Metrics,
+        proto::profile::WAITING_MODE,
+    },
     features::repair::ERROR_TIME_MAX,
-    metrics::Metrics,
-    mvcc::LogPosition,
-    proto::profile::WAITING_MODE,
+    net::Backoff,
+    store::mvcc::LogPosition,
 };
 
 /// Pause between two starts while the files are missing or unreadable.

@@ -20,7 +20,7 @@ use rustix::net::{self, AddressFamily, SocketType, sockopt};
 
 use crate::{
     api::{ClientRequests, HttpListener, ListenSocket, Protocols, Serves},
-    config::{ListenAddress, ListenUrl, Settings},
+    base::config::{ListenAddress, ListenUrl, Settings},
 };
 
 use super::error::MemberError;

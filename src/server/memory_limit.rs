@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 use self::trimming::{Reading, Trimming};
 use super::host::Host;
 use crate::{
-    member::{Core, spawn_blocking},
-    memory::{MemoryAccount, system},
+    base::memory::{MemoryAccount, system},
+    cluster::node::{Core, spawn_blocking},
 };
 
 const READ_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ fn read(memory: &MemoryAccount, started: Instant) -> Option<Reading> {
 fn trim() -> Duration {
     let before = time_of(ClockId::ThreadCPUTime);
     #[cfg(target_env = "gnu")]
-    crate::memory::allocator::trim();
+    crate::base::memory::allocator::trim();
     time_of(ClockId::ThreadCPUTime).saturating_sub(before)
 }
 

@@ -47,12 +47,13 @@ use std::{
 
 use crate::{
     api::{HttpServer, Tracing},
-    config::Settings,
-    consensus::ConsensusError,
-    disk::{Disk, RealDisk, UnsyncedDisk},
-    member::WorkKind,
-    metrics::{Detail, Metrics, Time},
+    base::{
+        config::Settings,
+        metrics::{Detail, Metrics, Time},
+    },
+    cluster::{consensus::ConsensusError, node::WorkKind},
     service::start_blocking_threads,
+    store::disk::{Disk, RealDisk, UnsyncedDisk},
 };
 
 pub use self::error::ServerError;
@@ -162,7 +163,7 @@ impl Server {
             }
         };
 
-        metrics.build.with_label_values(&[crate::version::NUMBER, crate::version::BUILD]).set(1);
+        metrics.build.with_label_values(&[crate::base::version::NUMBER, crate::base::version::BUILD]).set(1);
         metrics.version.with_label_values(&[&services.maintenance.versions().server]).set(1);
         metrics.cluster_version.with_label_values(&[&services.maintenance.cluster_version()]).set(1);
         metrics.id.with_label_values(&[&format!("{:x}", state.members.local_id())]).set(1);

@@ -18,10 +18,10 @@ use super::{
     roster::Roster,
 };
 use crate::{
+    cluster::node::Core,
     features::repair::{Past, PresenceCheck, RepairSite as _, Scrubber},
-    member::Core,
     service::Services,
-    space::Fullness,
+    store::space::Fullness,
 };
 
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::error::MemberError;
-use crate::member::{Core, WorkKind};
+use crate::cluster::node::{Core, WorkKind};
 
 /// Longest wait for the current users of the cluster. The member has already waited for a leader.
 const WAIT_MAX: Duration = Duration::from_secs(3);

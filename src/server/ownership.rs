@@ -12,11 +12,13 @@ use super::{
     snapshot_hash,
 };
 use crate::{
-    bolt::{BoltError, Db, ReadTx},
-    config::Settings,
-    disk::{Disk, OpenMode, RealDisk},
-    mvcc::{self, LogPosition},
-    wal::etcd_log,
+    base::config::Settings,
+    store::{
+        bolt::{BoltError, Db, ReadTx},
+        disk::{Disk, OpenMode, RealDisk},
+        mvcc::{self, LogPosition},
+        wal::etcd_log,
+    },
 };
 
 /// State of a data file.

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{api, limits::LogLimit, sync};
+use crate::{api, base::sync, store::limits::LogLimit};
 
 /// The modules that a front end runs for its own client. They change shared state only under a lock.
 const FRONT_END_MODULES: [&str; 8] = ["api", "service", "auth", "client", "kubernetes", "input", "proto", "error"];
@@ -56,10 +56,10 @@ mod tests {
 
     #[test]
     fn the_engine_is_every_module_that_no_front_end_owns() {
-        for file in ["src/mvcc/index/tree.rs", "src/apply/mod.rs", "src/memory.rs", "src/api_of_tomorrow/mod.rs"] {
+        for file in ["src/store/mvcc/index/tree.rs", "src/store/apply/mod.rs", "src/base/memory.rs", "src/api_of_tomorrow/mod.rs"] {
             assert!(is_in_engine(Path::new(file)), "{file}");
         }
-        for file in ["src/api/kv/page.rs", "src/error.rs", "/cargo/registry/src/http-1.6.1/src/uri/mod.rs"] {
+        for file in ["src/api/kv/page.rs", "src/base/error.rs", "/cargo/registry/src/http-1.6.1/src/uri/mod.rs"] {
             assert!(!is_in_engine(Path::new(file)), "{file}");
         }
     }

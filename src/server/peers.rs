@@ -8,18 +8,17 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{bootstrap, error::MemberError, host::Host, identity, roster::Roster, tls};
 use crate::{
     api::PeerServer,
-    apply::ReplicatedState,
-    config::{FirstStart, ListenUrl, Settings},
-    consensus::{Consensus, ConsensusError},
-    error::ApiError,
+    base::{
+        config::{FirstStart, ListenUrl, Settings},
+        error::ApiError,
+        metrics::Metrics,
+        proto::peerpb::PastResponse,
+        task,
+    },
+    cluster::consensus::{Consensus, ConsensusError},
     features::repair::Past,
-    members::Members,
-    metrics::Metrics,
-    mvcc::LogPosition,
-    proto::peerpb::PastResponse,
     service::{ClusterService, Services},
-    task,
-    wal::Wal,
+    store::{apply::ReplicatedState, members::Members, mvcc::LogPosition, wal::Wal},
 };
 
 /// Interval between attempts to open the peer port, and between log messages while a member waits for its data.

@@ -13,7 +13,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
-use crate::{
+use crate::base::{
     config::{Settings, Transport},
     shell,
 };

@@ -9,10 +9,12 @@ use super::{
     layout::{DB_FILE, MEMBER_DIR, ROSTER_FILE},
 };
 use crate::{
-    bolt::Db,
-    config::{InitialCluster, Settings},
-    disk::{self, Disk, OpenMode},
-    members::{Member, Members},
+    base::config::{InitialCluster, Settings},
+    store::{
+        bolt::Db,
+        disk::{self, Disk, OpenMode},
+        members::{Member, Members},
+    },
 };
 
 const ROSTER_BYTES_MAX: u64 = 1 << 20;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::{disk::File, sha256::Sha256};
+use crate::{base::sha256::Sha256, store::disk::File};
 
 /// Length of the hash, in bytes.
 pub(crate) const HASH_BYTES: u64 = 32;

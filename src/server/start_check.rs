@@ -17,10 +17,12 @@ use super::{
     wal_link::Link,
 };
 use crate::{
-    config::Settings,
-    consensus::{ConsensusError, Identity},
-    disk::Disk,
-    wal::{Wal, WalError, etcd_log},
+    base::config::Settings,
+    cluster::consensus::{ConsensusError, Identity},
+    store::{
+        disk::Disk,
+        wal::{Wal, WalError, etcd_log},
+    },
 };
 
 /// Place of the log that a member uses.

@@ -5,12 +5,14 @@
 use std::sync::Arc;
 
 use crate::{
-    apply::Alarms,
-    auth::AuthStore,
-    bolt::Db,
-    lease::{Lessor, StoredLeases},
-    metrics::Metrics,
-    mvcc::{IndexFile, Store, StoreOptions, buckets},
+    base::metrics::Metrics,
+    store::{
+        apply::Alarms,
+        auth::AuthStore,
+        bolt::Db,
+        lease::{Lessor, StoredLeases},
+        mvcc::{IndexFile, Store, StoreOptions, buckets},
+    },
 };
 
 use super::error::MemberError;

@@ -7,9 +7,11 @@ use hyper::Uri;
 use super::error::MemberError;
 use crate::{
     api::{Tls, ensure_self_signed},
-    client::tls::{Port, RevocationList},
-    config::{Settings, TlsFiles, TlsPolicy},
-    metrics::Metrics,
+    base::{
+        config::{Settings, TlsFiles, TlsPolicy},
+        metrics::Metrics,
+    },
+    net::tls::{Port, RevocationList},
 };
 
 /// Loads the certificates of the listeners for clients and for metrics, unless the member creates them itself. Runs

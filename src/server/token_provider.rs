@@ -4,10 +4,9 @@ use std::{fs, path::Path, sync::Arc};
 
 use super::error::MemberError;
 use crate::{
-    auth::{JwtTokens, SimpleTokens, Tokens},
-    client::tls::pem::read_pem_key,
-    clock::Clock,
-    config::AuthTokens,
+    base::{clock::Clock, config::AuthTokens},
+    net::tls::pem::read_pem_key,
+    store::auth::{JwtTokens, SimpleTokens, Tokens},
 };
 
 pub(super) fn token_provider(config: &AuthTokens, clock: Arc<dyn Clock>) -> Result<Tokens, MemberError> {

@@ -14,7 +14,7 @@ use std::{
 };
 
 use super::layout::{self, REMOVED_MEMBER_PREFIX};
-use crate::disk::{self, Disk, File, OpenMode};
+use crate::store::disk::{self, Disk, File, OpenMode};
 
 /// Name of the link in the directory `member`.
 const TO_LOG: &str = "wal-dir";

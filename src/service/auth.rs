@@ -19,20 +19,24 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 use self::passwords::{Passwords, UNKNOWN_USER};
 use crate::{
-    apply::Applied,
-    auth::{self, AuthStore, Identity, Tokens},
-    error::ApiError,
-    features::oidc::IssuerKeys,
-    member::{
+    base::{
+        error::ApiError,
+        memory::{Use, costs},
+        proto::{
+            etcdserverpb as pb,
+            peerpb::{control_request, control_response},
+            revgatepb::{InternalAuthenticateRequest, command::Request},
+        },
+    },
+    cluster::node::{
         Caller, Core, WorkKind,
         audit::{self, AuditedChange},
         command, wrong_outcome,
     },
-    memory::{Use, costs},
-    proto::{
-        etcdserverpb as pb,
-        peerpb::{control_request, control_response},
-        revgatepb::{InternalAuthenticateRequest, command::Request},
+    features::oidc::IssuerKeys,
+    store::{
+        apply::Applied,
+        auth::{self, AuthStore, Identity, Tokens},
     },
 };
 

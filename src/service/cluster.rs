@@ -7,16 +7,20 @@ pub(super) mod peer;
 
 use self::membership::Membership;
 use crate::{
-    apply::Applied,
-    error::ApiError,
-    member::{Caller, Core, WorkKind, audit::AuditedChange, wrong_outcome},
-    members::{self, Member},
-    proto::{
-        etcdserverpb as pb,
-        peerpb::membership_request::{Add, Change},
-        revgatepb::{Attributes, ClusterMemberAttrSetRequest, command::Request},
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb as pb,
+            peerpb::membership_request::{Add, Change},
+            revgatepb::{Attributes, ClusterMemberAttrSetRequest, command::Request},
+        },
+        sort,
     },
-    sort,
+    cluster::node::{Caller, Core, WorkKind, audit::AuditedChange, wrong_outcome},
+    store::{
+        apply::Applied,
+        members::{self, Member},
+    },
 };
 
 /// The service for cluster membership. Cheap to clone.

@@ -19,15 +19,17 @@ use tokio::{
 };
 
 use crate::{
-    error::ApiError,
-    member::{Caller, Core, Mode, ResponseStream, WorkKind, read_error, run_blocking},
-    proto::{
-        etcdserverpb::AlarmType,
-        grpc::health::v1::{
-            HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
-            health_check_response::ServingStatus,
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::AlarmType,
+            grpc::health::v1::{
+                HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
+                health_check_response::ServingStatus,
+            },
         },
     },
+    cluster::node::{Caller, Core, Mode, ResponseStream, WorkKind, read_error, run_blocking},
 };
 
 /// Key that probes read. It does not need to exist.

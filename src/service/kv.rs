@@ -30,18 +30,22 @@ use self::{
     page_token::{PageToken, PageTokenEncoder, default_key},
 };
 use crate::{
-    apply::{self, Applied, validate},
-    config::Settings,
-    error::{ApiError, Code},
-    member::{
+    base::{
+        config::Settings,
+        error::{ApiError, Code},
+        metrics::RangeTimer,
+        proto::{
+            etcdserverpb::{self as pb, range_request::SortTarget, request_op},
+            revgatepb::{PageKeySetRequest, command::Request},
+        },
+    },
+    cluster::node::{
         Caller, ClientKey, Core, FairSemaphore, UnaryResponse, WorkKind, read_error, run_blocking, wrong_outcome,
     },
-    members::PAGE_KEY_BYTES,
-    metrics::RangeTimer,
-    mvcc::{Jump, KeyHistory, KeyRange, MvccError, RangeCursor, RangeQuery, Selection, Store, selected_ranges},
-    proto::{
-        etcdserverpb::{self as pb, range_request::SortTarget, request_op},
-        revgatepb::{PageKeySetRequest, command::Request},
+    store::{
+        apply::{self, Applied, validate},
+        members::PAGE_KEY_BYTES,
+        mvcc::{Jump, KeyHistory, KeyRange, MvccError, RangeCursor, RangeQuery, Selection, Store, selected_ranges},
     },
 };
 
@@ -406,9 +410,9 @@ mod tests {
         assert_eq!(read_error(MvccError::Compacted { requested: 3, compacted: 5 }), ApiError::Compacted);
         assert_eq!(read_error(MvccError::Future { requested: 9, current: 5 }), ApiError::FutureRevision);
         let damaged =
-            MvccError::DamagedRecord { revision: crate::mvcc::Revision { main: 4, sub: 1 }, what: "x".into() };
+            MvccError::DamagedRecord { revision: crate::store::mvcc::Revision { main: 4, sub: 1 }, what: "x".into() };
         let error = read_error(damaged);
         assert_eq!(error.to_string(), "etcdserver: damaged record at revision 4.1: x");
-        assert_eq!(error.code(), crate::error::Code::DataLoss);
+        assert_eq!(error.code(), crate::base::error::Code::DataLoss);
     }
 }

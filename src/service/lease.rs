@@ -9,13 +9,17 @@ pub(super) mod renewals;
 use std::ops::RangeInclusive;
 
 use crate::{
-    apply::{self, Applied},
-    error::ApiError,
-    input::{Id, format_bytes},
-    member::{Caller, Core, WorkKind, wrong_outcome},
-    memory::{Use, costs},
-    mvcc::KeyRange,
-    proto::{etcdserverpb as pb, revgatepb::command::Request},
+    base::{
+        error::ApiError,
+        input::{Id, format_bytes},
+        memory::{Use, costs},
+        proto::{etcdserverpb as pb, revgatepb::command::Request},
+    },
+    cluster::node::{Caller, Core, WorkKind, wrong_outcome},
+    store::{
+        apply::{self, Applied},
+        mvcc::KeyRange,
+    },
 };
 
 /// Range of generated IDs. They are positive, so that clients can treat them as signed or unsigned numbers.

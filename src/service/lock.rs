@@ -13,12 +13,14 @@ use bytes::Bytes;
 
 use self::{lock_key::LockKey, waiters::Waiters};
 use crate::{
-    error::ApiError,
-    member::Caller,
-    proto::{
-        etcdserverpb::{DeleteRangeRequest, RangeRequest},
-        v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{DeleteRangeRequest, RangeRequest},
+            v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
+        },
     },
+    cluster::node::Caller,
 };
 
 /// The service for locks. Cheap to clone.

@@ -11,13 +11,17 @@ use tokio::sync::{Semaphore, oneshot};
 
 use self::downgrade::ClusterVersion;
 use crate::{
-    apply::Applied,
-    error::ApiError,
-    member::{Caller, Core, ResponseStream, WorkKind, read_error, run_blocking, wrong_outcome},
-    mvcc::{KeysHash, MvccError, STORAGE_VERSION, Store},
-    proto::{
-        etcdserverpb::{self as pb, downgrade_request::DowngradeAction},
-        revgatepb::{DowngradeInfoSetRequest, command::Request},
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{self as pb, downgrade_request::DowngradeAction},
+            revgatepb::{DowngradeInfoSetRequest, command::Request},
+        },
+    },
+    cluster::node::{Caller, Core, ResponseStream, WorkKind, read_error, run_blocking, wrong_outcome},
+    store::{
+        apply::Applied,
+        mvcc::{KeysHash, MvccError, STORAGE_VERSION, Store},
     },
 };
 

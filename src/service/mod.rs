@@ -1,7 +1,7 @@
 //! The semantics of etcd's API, with one module per service.
 //!
 //! A service validates requests, sends writes through `consensus`, and reads from the local store. Responses have
-//! complete headers, and every failure is an [`ApiError`](crate::error::ApiError).
+//! complete headers, and every failure is an [`ApiError`](crate::base::error::ApiError).
 //!
 //! This module must not depend on HTTP, JSON or sockets. All transports call the same services and get the same
 //! responses.
@@ -57,8 +57,8 @@ pub(crate) use self::{
     watch::Refusal as WatchRefusal,
 };
 pub(crate) use crate::{
-    input::{format_bytes, format_duration},
-    member::{
+    base::input::{format_bytes, format_duration},
+    cluster::node::{
         Caller, ClientKey, FairPermit, FairSemaphore, ResponseStream, UnaryResponse, check_thread, read_error,
         run_blocking, start_blocking_threads,
     },
@@ -79,12 +79,13 @@ use self::{
     maintenance::{auto_compaction, before_full},
 };
 use crate::{
-    apply::ReplicatedState,
-    config::Settings,
-    consensus::Consensus,
+    base::{config::Settings, metrics::Metrics},
+    cluster::{
+        consensus::Consensus,
+        node::{Core, expiry, nospace_alarm},
+    },
     features::{Features, follow::Link},
-    member::{Core, expiry, nospace_alarm},
-    metrics::Metrics,
+    store::apply::ReplicatedState,
 };
 
 /// If the client of a stream requires a leader, the stream ends after this many election timeouts without one.

@@ -23,18 +23,23 @@ use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    error::ApiError,
-    limits::{Client, Hold, LimitKind, LoggedRange},
-    member::WorkKind,
-    mvcc::{KeyRange, Selection, StampReader},
-    proto::etcdserverpb::{
-        self as pb, WatchCreateRequest, WatchResponse, watch_create_request::FilterType, watch_request::RequestUnion,
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{
+            self as pb, WatchCreateRequest, WatchResponse, watch_create_request::FilterType,
+            watch_request::RequestUnion,
+        },
     },
-    watch::{CreateError, Delivery, EventBatch, HubReport, StreamClient, WatchSpec, WatchStream},
+    cluster::node::WorkKind,
+    store::{
+        limits::{Client, Hold, LimitKind, LoggedRange},
+        mvcc::{KeyRange, Selection, StampReader},
+        watch::{CreateError, Delivery, EventBatch, HubReport, StreamClient, WatchSpec, WatchStream},
+    },
 };
 
 use self::{permissions::PermittedWatches, token_guard::TokenGuard};
-use crate::member::{Caller, Core};
+use crate::cluster::node::{Caller, Core};
 
 /// Watch ID of responses that belong to no watch: refusals, and progress notifications for the whole stream.
 const NO_WATCH_ID: i64 = -1;

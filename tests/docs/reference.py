@@ -20,7 +20,7 @@ from pages import ROOT
 METRIC = r"(?:revgate|etcd|grpc_server|process|os_fd)_\w+"
 METRICS_HEADER = "| metric | meaning |\n| --- | --- |\n"
 METRICS_TABLE = re.compile(re.escape(METRICS_HEADER) + r"(?:\|.*\n)*")
-METRICS_SOURCES = ("src/metrics.rs", "src/metrics/*.rs", "src/features/*/metrics.rs")
+METRICS_SOURCES = ("src/base/metrics.rs", "src/base/metrics/*.rs", "src/features/*/metrics.rs")
 
 
 @dataclass

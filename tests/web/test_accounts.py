@@ -1,4 +1,4 @@
-"""The tokens of docs/authentication.md. src/auth/tests/oidc.rs tests their claims."""
+"""The tokens of docs/authentication.md. src/store/auth/tests/oidc.rs tests their claims."""
 
 import base64
 import contextlib

@@ -3,7 +3,7 @@
 source "$(dirname "$0")/../../lib.sh"
 
 readonly MODULE=tests/kubernetes/objects
-readonly TABLE=src/kubernetes/schema.txt
+readonly TABLE=src/base/kubernetes/schema.txt
 
 have curl curl && have python3 python3 && go_modules "$MODULE" || skip "curl, Python or k8s.io/api is not available here"
 go_program "$MODULE" . kubernetes-objects

@@ -19,11 +19,11 @@ use hyper::{
 
 use super::headers::{items, set_text};
 use crate::{
-    api::net::{
+    api::listen::{
         budget::{Account, Grant, attach, uncounted_bytes_max},
         panics::spawn_blocking,
     },
-    error::ApiError,
+    base::error::ApiError,
 };
 
 /// Smallest response that is compressed, in bytes.

@@ -12,7 +12,7 @@ use super::{
     scan::{Ignored, JsonError, Scanner},
     write::{self, Array, Object},
 };
-use crate::{error::ApiError, input};
+use crate::base::{error::ApiError, input};
 
 #[allow(clippy::all, unused_variables, reason = "generated code")]
 mod generated {

@@ -7,8 +7,8 @@ use prost::{Message, encoding::encode_varint, length_delimiter_len};
 
 use super::{mapping::Value as _, write::Object};
 use crate::{
-    mvcc::KeyValueRef,
-    proto::etcdserverpb::{RangeResponse, ResponseHeader},
+    base::proto::etcdserverpb::{RangeResponse, ResponseHeader},
+    store::mvcc::KeyValueRef,
 };
 
 /// Tag of the field `kvs` of a `RangeResponse`.

@@ -21,7 +21,7 @@ use super::{
     shared_text::{SharedLines, SharedText},
     write,
 };
-use crate::error::ApiError;
+use crate::base::error::ApiError;
 
 /// Header that tells nginx to pass on each part of a stream at once.
 pub(crate) const UNBUFFERED: (HeaderName, HeaderValue) =
@@ -339,7 +339,7 @@ pub(crate) mod tests {
 
     #[test]
     fn the_table_contains_every_error() {
-        let texts = include_str!("../../error.rs").matches("    #[error(").count();
+        let texts = include_str!("../../base/error.rs").matches("    #[error(").count();
         assert_eq!(table().len(), texts);
     }
 

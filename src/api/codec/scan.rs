@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use crate::error::ApiError;
+use crate::base::error::ApiError;
 
 /// Deepest nesting of objects and arrays. Each level of a nested txn takes three JSON levels and two protobuf messages,
 /// so a request has at most about 80 nested messages. Protobuf decoders accept 100, so every accepted request can be

@@ -11,10 +11,12 @@ use futures_util::{Stream, StreamExt as _, stream::BoxStream};
 
 use super::mapping::Value as _;
 use crate::{
-    api::net::budget::attach,
-    proto::mvccpb::{self, event::EventType},
-    sync::Mutex,
-    watch::{Event, EventBatch},
+    api::listen::budget::attach,
+    base::{
+        proto::mvccpb::{self, event::EventType},
+        sync::Mutex,
+    },
+    store::watch::{Event, EventBatch},
 };
 
 /// The unwritten part of a text.
@@ -195,7 +197,7 @@ mod tests {
     use std::sync::OnceLock;
 
     use super::*;
-    use crate::{
+    use crate::store::{
         mvcc::{KeyChange, Revision},
         watch::Event,
     };

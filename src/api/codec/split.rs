@@ -3,7 +3,7 @@
 //! The splitter only finds the end of each value: the last closing bracket outside a string, or the end of a scalar.
 //! Readers check whether the value is well-formed. Each byte is examined once, and the size of a value is limited.
 
-use crate::error::ApiError;
+use crate::base::error::ApiError;
 
 /// An unfinished stream of values.
 #[derive(Debug)]

@@ -12,10 +12,9 @@ use super::{
     write::Object,
 };
 use crate::{
-    error::ApiError,
-    proto::etcdserverpb::WatchResponse,
+    base::{error::ApiError, proto::etcdserverpb::WatchResponse},
     service::{WatchOutput, WatchSession},
-    watch::Delivery,
+    store::watch::Delivery,
 };
 
 /// Approximate size of a response without its events, in bytes.

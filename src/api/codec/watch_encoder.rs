@@ -1,7 +1,7 @@
 //! The interface between the watch driver and the formats of watches.
 
 use super::shared_text::SharedText;
-use crate::{error::ApiError, service::WatchSession, watch::Delivery};
+use crate::{base::error::ApiError, service::WatchSession, store::watch::Delivery};
 
 /// A format of watches.
 pub(crate) trait WatchEncoder: Send + 'static {

@@ -17,23 +17,27 @@ use super::{
     uploads::{Upload, Uploads},
 };
 use crate::{
-    api::net::{
-        budget::Account,
-        connection_memory::{ConnectionMemory, Protocol},
-        control::ConnectionControl,
-        detach::BodySlot,
-        listener::Serves,
-        responsiveness::Responsiveness,
-        workers,
-        write_timeout::Stalled,
+    api::{
+        listen::{
+            budget::Account,
+            connection_memory::{ConnectionMemory, Protocol},
+            control::ConnectionControl,
+            detach::BodySlot,
+            listener::Serves,
+            responsiveness::Responsiveness,
+            workers,
+            write_timeout::Stalled,
+        },
+        request::hosts::Entrance,
     },
-    api::request::hosts::Entrance,
-    config::{Visitor, is_loopback},
-    error::ApiError,
-    limits::{self, Hold, LimitKind},
-    member::Mode,
+    base::{
+        config::{Visitor, is_loopback},
+        error::ApiError,
+        sync::Mutex,
+    },
+    cluster::node::Mode,
     service::ClientKey,
-    sync::Mutex,
+    store::limits::{self, Hold, LimitKind},
 };
 
 /// A closing connection that is still idle after this time is dropped.

@@ -18,8 +18,8 @@ use crate::{
         codec::shared_text::{SharedLines, SharedText},
         telemetry::meter::Arrival,
     },
-    limits::{Client, Hold},
-    sync::Mutex,
+    base::sync::Mutex,
+    store::limits::{Client, Hold},
 };
 
 /// The connection and the arrival of a request. The router passes them in its extensions.

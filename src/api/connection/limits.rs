@@ -15,7 +15,7 @@ use super::{
     connections::{Connection, OpenConnections},
     state::Api,
 };
-use crate::{api::net::connection_memory::ConnectionMemory, memory::Use};
+use crate::{api::listen::connection_memory::ConnectionMemory, base::memory::Use};
 
 /// A search closes at most `1 / CLOSED_TOGETHER_SHARE` of the open connections. It closes several at once, because each
 /// search has to check every connection.

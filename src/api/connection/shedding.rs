@@ -14,13 +14,15 @@ use super::{
     state::Api,
 };
 use crate::{
-    api::net::connection_memory::ConnectionMemory,
-    memory::{
-        Use,
-        costs::{STREAM_BYTES, WATCH_BYTES},
-        system,
+    api::listen::connection_memory::ConnectionMemory,
+    base::{
+        memory::{
+            Use,
+            costs::{STREAM_BYTES, WATCH_BYTES},
+            system,
+        },
+        sort,
     },
-    sort,
 };
 
 /// Time in which closed connections give their memory back.

@@ -9,18 +9,20 @@ use tokio_util::{
 
 use crate::{
     api::{
-        net::{budget::Budget, panics::contain},
+        listen::{budget::Budget, panics::contain},
         request::{access::Access, limits::Limits, login::Logins},
         telemetry::{
             meter::{Meter, OpenStreams},
             record::CallLog,
         },
     },
-    background,
-    config::Transport,
-    error::ApiError,
-    memory::{HTTP2_REQUESTS_MAX, MemoryAccount},
-    metrics::Metrics,
+    base::{
+        background,
+        config::Transport,
+        error::ApiError,
+        memory::{HTTP2_REQUESTS_MAX, MemoryAccount},
+        metrics::Metrics,
+    },
     service::{Caller, FairSemaphore, Services},
 };
 

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::sync::Mutex;
+use crate::base::sync::Mutex;
 
 /// Time without traffic after which an upload gives way to a new connection.
 const SILENCE_MAX: Duration = Duration::from_secs(2);

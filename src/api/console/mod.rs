@@ -26,7 +26,7 @@ use super::{
     connection::{exchange::Exchange, state::Api},
     telemetry::meter::Meter,
 };
-use crate::{api::codec::reply, config::ConsoleConfig};
+use crate::{api::codec::reply, base::config::ConsoleConfig};
 
 /// Path of the console's start page.
 const CONSOLE_PATH: &str = "/console/";

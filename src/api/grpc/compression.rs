@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Write};
 use flate2::bufread::MultiGzDecoder;
 use hyper::{HeaderMap, header::HeaderName};
 
-use crate::error::ApiError;
+use crate::base::error::ApiError;
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// Value of the header `grpc-accept-encoding`.

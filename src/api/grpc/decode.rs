@@ -9,7 +9,7 @@ use prost::{
     encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
 };
 
-use crate::{api::pipeline::messages::Request, error::ApiError};
+use crate::{api::pipeline::messages::Request, base::error::ApiError};
 
 /// Smallest size of an encoded field, in bytes.
 const FIELD_BYTES_MIN: usize = 2;
@@ -80,7 +80,7 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use crate::proto::etcdserverpb::{MemberAddRequest, PutRequest, RequestOp, TxnRequest, request_op};
+    use crate::base::proto::etcdserverpb::{MemberAddRequest, PutRequest, RequestOp, TxnRequest, request_op};
 
     #[test]
     fn counts_the_items_of_nested_txns() {

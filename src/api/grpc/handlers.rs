@@ -16,7 +16,7 @@ use crate::{
         messages::{ServerStream, Unary},
         stream::StreamKind,
     },
-    error::ApiError,
+    base::error::ApiError,
     service::ResponseStream,
 };
 

@@ -21,8 +21,7 @@ use crate::{
         pipeline::call::Call,
         request::limits::{next_piece, reserve_message},
     },
-    error::ApiError,
-    memory::SMALL_HTTP2_BYTES_MAX,
+    base::{error::ApiError, memory::SMALL_HTTP2_BYTES_MAX},
 };
 
 pub(super) const GRPC_CONTENT_TYPE: &str = "application/grpc";

@@ -85,7 +85,7 @@ pub(crate) fn wrong_http_method() -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::ApiError;
+    use crate::base::error::ApiError;
 
     #[test]
     fn overload_ends_a_stream_as_unavailable() {

@@ -18,13 +18,15 @@ use crate::{
             range::{self, EncodedResponse},
         },
     },
-    apply,
-    error::ApiError,
-    proto::etcdserverpb::{
-        RangeRequest,
-        range_request::{SortOrder, SortTarget},
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{
+            RangeRequest,
+            range_request::{SortOrder, SortTarget},
+        },
     },
     service::NameFilter,
+    store::apply,
 };
 
 /// Tag of the field `range_response` of a `RangeStreamResponse`.

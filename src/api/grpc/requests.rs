@@ -16,7 +16,7 @@ use crate::{
         call::Call,
         stream::{Decoded, Requests},
     },
-    error::ApiError,
+    base::error::ApiError,
 };
 
 /// Largest request of a streaming call, in bytes. These requests contain keys or a lease, but no values.
@@ -118,7 +118,7 @@ mod tests {
     use futures_util::stream;
 
     use super::*;
-    use crate::proto::etcdserverpb::LeaseKeepAliveRequest;
+    use crate::base::proto::etcdserverpb::LeaseKeepAliveRequest;
 
     #[tokio::test]
     async fn reads_the_requests_after_bad_ones_however_the_body_is_divided() {

@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 use super::compression::ACCEPTED_ENCODINGS;
 use crate::{
     api::{codec::reply::add_advice, pipeline::call::Call},
-    error::ApiError,
+    base::error::ApiError,
 };
 
 /// Converts an error to a gRPC status. etcd's clients recognize errors by their text.

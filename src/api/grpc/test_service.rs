@@ -33,9 +33,7 @@ use crate::{
         },
         telemetry::meter::Meter,
     },
-    error::ApiError,
-    metrics::Metrics,
-    proto::etcdserverpb::ResponseHeader,
+    base::{error::ApiError, metrics::Metrics, proto::etcdserverpb::ResponseHeader},
     service::{Caller, ResponseStream, Services, UnaryResponse},
 };
 

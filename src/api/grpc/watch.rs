@@ -17,11 +17,13 @@ use crate::{
             watch::Watcher,
         },
     },
-    error::ApiError,
-    memory::{SMALL_BYTES_MAX, SMALL_HTTP2_BYTES_MAX},
-    proto::etcdserverpb::WatchResponse,
+    base::{
+        error::ApiError,
+        memory::{SMALL_BYTES_MAX, SMALL_HTTP2_BYTES_MAX},
+        proto::etcdserverpb::WatchResponse,
+    },
     service::{WatchOutput, WatchSession},
-    watch::Delivery,
+    store::watch::Delivery,
 };
 
 /// Answers the RPC `Watch`.

@@ -31,7 +31,7 @@ use crate::{
         },
         request::{FrontEnd, limits::BODY_READ_MAX},
     },
-    error::ApiError,
+    base::error::ApiError,
     service::{ResponseStream, WatchSession},
 };
 

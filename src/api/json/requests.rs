@@ -18,7 +18,7 @@ use crate::{
             stream_reader::{StreamReader, StreamRequest},
         },
     },
-    error::ApiError,
+    base::error::ApiError,
 };
 
 /// Maximum size of one request on a stream, in bytes. Such requests only name a range of keys or a lease.

@@ -32,7 +32,7 @@ use crate::{
         request::{FrontEnd, credentials},
         websocket::{Client, GATHERED_BYTES, Handshake},
     },
-    error::ApiError,
+    base::error::ApiError,
     service::Renewals,
 };
 

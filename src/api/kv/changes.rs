@@ -14,12 +14,13 @@ use crate::{
         call::within,
         watch::{Watch, Watcher},
     },
-    error::ApiError,
-    limits::Hold,
-    mvcc::{KeyRange, Selection},
-    proto::etcdserverpb::RangeRequest,
+    base::{error::ApiError, proto::etcdserverpb::RangeRequest},
     service::{Count, NameFilter, WatchRefusal},
-    watch::{CreateError, Delivery, EventBatch, WatchSpec},
+    store::{
+        limits::Hold,
+        mvcc::{KeyRange, Selection},
+        watch::{CreateError, Delivery, EventBatch, WatchSpec},
+    },
 };
 
 /// Maximum number of events in a decoded part.

@@ -22,8 +22,10 @@ use super::{
 };
 use crate::{
     api::{connection::state::Api, pipeline::call::Call},
-    error::ApiError,
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    base::{
+        error::ApiError,
+        proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    },
     service::{Caller, KeyRead},
 };
 

@@ -13,10 +13,12 @@ use super::{
     problem::{Failure, bad_request, undecodable},
 };
 use crate::{
-    api::{connection::connections::Connection, net::panics::run_blocking, pipeline::call::Call},
-    error::ApiError,
-    kubernetes::{self, DecodeOptions, Decoded},
-    proto::mvccpb::KeyValue,
+    api::{connection::connections::Connection, listen::panics::run_blocking, pipeline::call::Call},
+    base::{
+        error::ApiError,
+        kubernetes::{self, DecodeOptions, Decoded},
+        proto::mvccpb::KeyValue,
+    },
 };
 
 /// A decoded part of a watch ends when its text reaches this size, in bytes. The last message may exceed the limit.

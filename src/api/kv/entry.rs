@@ -2,9 +2,11 @@
 
 use crate::{
     api::codec::write::{self, Object},
-    input::format_time,
-    kubernetes::{self, DecodeOptions, Decoded},
-    mvcc::{KeyValueRef, Stamp},
+    base::{
+        input::format_time,
+        kubernetes::{self, DecodeOptions, Decoded},
+    },
+    store::mvcc::{KeyValueRef, Stamp},
 };
 
 /// Form of the values in entries.

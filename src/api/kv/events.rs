@@ -4,17 +4,20 @@ use std::{fmt::Display, ops::Range};
 
 use super::entry::{Values, write_fields, write_key, write_stamp};
 use crate::{
-    api::codec::{
-        shared_text::SharedText,
-        watch_encoder::{Format, WatchEncoder},
-        write::{self, Object},
+    api::{
+        codec::{
+            shared_text::SharedText,
+            watch_encoder::{Format, WatchEncoder},
+            write::{self, Object},
+        },
+        websocket::frame_in_place,
     },
-    api::websocket::frame_in_place,
-    error::ApiError,
-    input::format_time,
-    mvcc::{KeyValueRef, StampReader},
+    base::{error::ApiError, input::format_time},
     service::WatchSession,
-    watch::{Delivery, EventBatch},
+    store::{
+        mvcc::{KeyValueRef, StampReader},
+        watch::{Delivery, EventBatch},
+    },
 };
 
 /// Text format of a watch.

@@ -19,7 +19,7 @@ use crate::{
         codec::{compression::Encoding, range_writer::RangeWriter},
         pipeline::range,
     },
-    proto::etcdserverpb::{RangeRequest, ResponseHeader},
+    base::proto::etcdserverpb::{RangeRequest, ResponseHeader},
     service::NameFilter,
 };
 

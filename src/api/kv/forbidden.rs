@@ -3,7 +3,7 @@
 use hyper::{Method, http::request::Parts};
 
 use super::{parameters::Parameters, target::Target};
-use crate::{api::pipeline::call::Call, error::ApiError, mvcc::KeyRange, service::Access};
+use crate::{api::pipeline::call::Call, base::error::ApiError, service::Access, store::mvcc::KeyRange};
 
 /// Returns the refusal for the keys that a URL names. Parses the URL again, so that permitted requests pay nothing.
 pub(super) fn of_url(call: &Call, head: &Parts, method: &Method) -> ApiError {

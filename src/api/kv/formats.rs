@@ -10,8 +10,8 @@ use super::{
     problem::{Failure, bad_request},
 };
 use crate::{
-    api::{codec::range_writer::ListFormat, codec::write},
-    mvcc::KeyValueRef,
+    api::codec::{range_writer::ListFormat, write},
+    store::mvcc::KeyValueRef,
 };
 
 /// Beginning of a name in a map that is written as base64.

@@ -15,9 +15,9 @@ use super::{
 };
 use crate::{
     api::codec::write::{self, Array, Object},
-    error::ApiError,
-    mvcc::{KeyHistory, StampReader},
+    base::error::ApiError,
     service::run_blocking,
+    store::mvcc::{KeyHistory, StampReader},
 };
 
 /// Maximum number of versions on a page.

@@ -22,19 +22,20 @@ use crate::{
     api::{
         codec::write::{self, Object},
         connection::connections::Connection,
-        net::budget::Memory,
+        listen::budget::Memory,
         pipeline::stream::StreamCall,
         request::{limits::MEMORY_PER_BODY_BYTE, writes},
         websocket::Client,
     },
-    error::ApiError,
-    lease::TTL_MAX_SECS,
-    limits,
-    memory::{
-        Use,
-        costs::{HOLDING_SOCKET_BYTES, WAITING_SOCKET_BYTES},
+    base::{
+        error::ApiError,
+        memory::{
+            Use,
+            costs::{HOLDING_SOCKET_BYTES, WAITING_SOCKET_BYTES},
+        },
     },
     service::{Caller, Contender, HeldKey, Holder, KeptLease, Place},
+    store::{lease::TTL_MAX_SECS, limits},
 };
 
 /// TTL of a socket without the parameter `ttl`, in seconds.

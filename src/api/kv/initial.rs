@@ -10,9 +10,11 @@ use super::{
     entry::Values,
 };
 use crate::{
-    api::{net::budget::Grant, pipeline::watch::Watcher},
-    error::ApiError,
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    api::{listen::budget::Grant, pipeline::watch::Watcher},
+    base::{
+        error::ApiError,
+        proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    },
     service::{Count, read_error},
 };
 

@@ -60,7 +60,11 @@ use super::{
     request::{FrontEnd, writes},
     telemetry::meter::Meter,
 };
-use crate::{api::request::login, error::ApiError, metrics::Metrics, usage::Scope};
+use crate::{
+    api::request::login,
+    base::{error::ApiError, metrics::Metrics},
+    store::usage::Scope,
+};
 
 /// Returns true if a path belongs to this API. Such a path contains a key, so it must reach the routes unchanged.
 pub(crate) fn owns(path: &str) -> bool {

@@ -16,14 +16,15 @@ use super::{
 };
 use crate::{
     api::{
-        codec::range_writer::ListFormat as _,
-        codec::write::{self, Array, Object},
-        net::panics::run_blocking,
+        codec::{
+            range_writer::ListFormat as _,
+            write::{self, Array, Object},
+        },
+        listen::panics::run_blocking,
     },
-    error::ApiError,
-    mvcc::{KeyValueRef, LevelEntry, MvccError},
-    proto::etcdserverpb::RangeRequest,
+    base::{error::ApiError, proto::etcdserverpb::RangeRequest},
     service::{Count, NameFilter, RangeRead, read_error},
+    store::mvcc::{KeyValueRef, LevelEntry, MvccError},
 };
 
 /// A page ends when its keys and values reach this size, in bytes. The last pair may exceed the limit.

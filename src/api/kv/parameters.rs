@@ -13,7 +13,7 @@ use crate::{
         path::percent_decoded,
         spelling::{means_renewal, most_similar},
     },
-    input::{parse_bool, parse_duration, parse_ttl},
+    base::input::{parse_bool, parse_duration, parse_ttl},
 };
 
 /// Maximum number of different parameters in a query.
@@ -111,7 +111,7 @@ impl Parameters {
         number.map(Some).ok_or_else(expected)
     }
 
-    /// Takes a parameter, and converts it with a parser of [`crate::input`].
+    /// Takes a parameter, and converts it with a parser of [`crate::base::input`].
     pub(super) fn parsed<T>(
         &mut self,
         name: &'static str,

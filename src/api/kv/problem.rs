@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     api::{codec::reply, connection::state::Api, request::credentials::token_cookie},
-    error::{ApiError, Code},
+    base::error::{ApiError, Code},
 };
 
 /// Header with the current revision of the store.

@@ -20,13 +20,10 @@ use super::{
     write_result::Deleted,
 };
 use crate::{
-    api::codec::{
-        write,
-        write::{Array, Object},
-    },
-    error::ApiError,
+    api::codec::write::{self, Array, Object},
+    base::error::ApiError,
     features::usage::QuotaStatus,
-    usage::Quota,
+    store::usage::Quota,
 };
 
 /// Path of the list of all quotas.

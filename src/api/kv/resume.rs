@@ -7,7 +7,10 @@ use super::{
     problem::{Failure, bad_request, other_history},
     time,
 };
-use crate::{error::ApiError, input::parse_time, service::KvService};
+use crate::{
+    base::{error::ApiError, input::parse_time},
+    service::KvService,
+};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// Event ID that replaces a revision of another history, which the store may reach before the client reconnects.

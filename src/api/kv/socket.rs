@@ -39,7 +39,7 @@ use crate::{
         telemetry::meter::Meter,
         websocket::{self, Client, GATHERED_BYTES, Handshake},
     },
-    error::ApiError,
+    base::error::ApiError,
     service::Caller,
 };
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     api::request::path::percent_decoded,
-    mvcc::{self, Selection},
+    store::mvcc::{self, Selection},
 };
 
 /// Keys or lock that a request reads or writes.

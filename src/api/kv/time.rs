@@ -9,9 +9,11 @@ use super::{
     problem::{self, Failure, bad_request},
 };
 use crate::{
-    error::ApiError,
-    input::{format_time, parse_time},
-    members::LINEAGE_HEADER,
+    base::{
+        error::ApiError,
+        input::{format_time, parse_time},
+    },
+    store::members::LINEAGE_HEADER,
 };
 
 /// Path that converts a time to a revision.

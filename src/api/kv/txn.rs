@@ -20,7 +20,7 @@ use crate::{
         request::{limits::BODY_READ_MAX, writes},
         websocket::Client,
     },
-    error::ApiError,
+    base::error::ApiError,
     service::{
         Txn, Write, WriteResult,
         simple_txn::{self, TxnError},

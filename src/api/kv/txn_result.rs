@@ -3,7 +3,7 @@
 use super::entry::{write_entry, write_key};
 use crate::{
     api::codec::write::{self, Array, Object},
-    proto::{
+    base::proto::{
         etcdserverpb::{Compare, ResponseOp, TxnResponse, response_op::Response as OpResponse},
         revgatepb::Extension,
     },

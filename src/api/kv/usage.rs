@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     api::codec::write::{self, Array, Object},
-    usage::Usage,
+    store::usage::Usage,
 };
 
 /// Number of listed children, unless the client sets a limit.

@@ -29,8 +29,7 @@ use crate::{
         pipeline::watch::Watcher,
         request::options::preferences,
     },
-    input::parse_duration,
-    proto::etcdserverpb::RangeRequest,
+    base::{input::parse_duration, proto::etcdserverpb::RangeRequest},
 };
 
 const LEASE_HEADER: HeaderName = HeaderName::from_static("revgate-lease");

@@ -26,12 +26,14 @@ use super::{
 use crate::{
     api::{
         codec::reply::UNBUFFERED,
-        net::budget::Grant,
+        listen::budget::Grant,
         pipeline::{stream::StreamKind, watch::Watcher},
         request::head::IsHead,
     },
-    error::ApiError,
-    input::{format_time, parse_duration},
+    base::{
+        error::ApiError,
+        input::{format_time, parse_duration},
+    },
 };
 
 /// After this time without a change, the server sends `progress`. This message also keeps proxies from closing the

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     api::operator::observer::Observer,
-    error::ApiError,
+    base::error::ApiError,
     features::upgrade::UpgradeStatus,
     service::{ClusterCheck, ClusterFinding, ClusterView, MemberView},
 };

@@ -23,7 +23,7 @@ use crate::{
         request::{FrontEnd, writes},
         telemetry::meter::Meter,
     },
-    error::ApiError,
+    base::error::ApiError,
     features::Features,
     service::{Caller, UnaryResponse},
 };

@@ -16,8 +16,8 @@ use serde::Serialize;
 use super::values;
 use crate::{
     api::{codec::reply, connection::state::Api, operator::observer::Observer},
-    error::ApiError,
-    watch::{HubReport, StreamReport},
+    base::error::ApiError,
+    store::watch::{HubReport, StreamReport},
 };
 
 /// Number of streams in a report if the query sets no `limit`. Limits above `STREAMS_MAX` are lowered to it.

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{input::format_bytes, memory::MemoryAccount, sort};
+use crate::base::{input::format_bytes, memory::MemoryAccount, sort};
 
 #[derive(Deserialize, Serialize)]
 pub(crate) struct MemoryJson {

@@ -39,7 +39,7 @@ use super::{
     connection::{exchange::Exchange, state::Api},
     telemetry::meter::Meter,
 };
-use crate::{error::ApiError, features::follow::MigrationStatus, member::Caller, service::Check};
+use crate::{base::error::ApiError, cluster::node::Caller, features::follow::MigrationStatus, service::Check};
 
 /// The OpenAPI document. It is generated from the .proto files, see `api/tests/openapi`.
 pub(crate) const OPENAPI_DOCUMENT: &str = include_str!("../../../openapi/revgate.json");
@@ -206,7 +206,7 @@ mod tests {
 
     #[tokio::test]
     async fn reports_checks_like_etcd() {
-        crate::clock::watchdog::arm();
+        crate::base::clock::watchdog::arm();
         let good = Check { name: "serializable_read", failure: None };
         let bad = Check { name: "linearizable_read", failure: Some("etcdserver: no leader".into()) };
         assert_eq!(body_of(report(std::slice::from_ref(&good), false)).await, (200, "ok\n".into()));

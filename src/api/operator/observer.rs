@@ -11,11 +11,11 @@ use axum::{
 use crate::{
     api::{
         connection::{connections::Connection, exchange::Exchange},
-        net::listener::Serves,
+        listen::listener::Serves,
         pipeline::call::identify,
         request::FrontEnd,
     },
-    error::ApiError,
+    base::error::ApiError,
     service::{Caller, ClusterView, PipelineReport},
 };
 

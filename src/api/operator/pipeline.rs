@@ -19,10 +19,9 @@ use serde::Serialize;
 use super::{cluster::ClusterJson, debug::peer, memory::MemoryJson, values};
 use crate::{
     api::{codec::reply, connection::state::Api, operator::observer::Observer},
-    error::ApiError,
-    metrics::Recent,
-    mvcc::{CompactionPhase, CompactionProgress, ReadKind, ReclaimStatus},
+    base::{error::ApiError, metrics::Recent},
     service::{ClusterFinding, ClusterView, PipelineReport, StorageUsage, format_bytes, format_duration},
+    store::mvcc::{CompactionPhase, CompactionProgress, ReadKind, ReclaimStatus},
 };
 
 /// Responds to `GET /debug/pipeline`.

@@ -11,9 +11,9 @@ use axum::{
 use super::observer::Observer;
 use crate::{
     api::connection::state::Api,
-    error::ApiError,
+    base::error::ApiError,
     features::usage::UsageReport,
-    usage::{WriteCounts, Writer},
+    store::usage::{WriteCounts, Writer},
 };
 
 pub(super) async fn usage(State(api): State<Arc<Api>>, observer: Observer) -> Result<Response, ApiError> {
@@ -22,7 +22,7 @@ pub(super) async fn usage(State(api): State<Arc<Api>>, observer: Observer) -> Re
     }
     let UsageReport { window, activity, used_bytes, quota_bytes, sizes, .. } =
         api.services.features.usage.report(observer.caller()?)?;
-    let text = crate::usage::name_text;
+    let text = crate::store::usage::name_text;
     let row = |writer: Option<Writer<'_>>, WriteCounts { writes, bytes }| {
         object! {
             prefix: writer.map(|writer| text(writer.group)),

@@ -19,12 +19,11 @@ use super::{
     routes::{self, Handlers, Identified},
 };
 use crate::{
-    api::net::{
+    api::listen::{
         listener::{Acceptor, Accepts, Stream, next, speaks_tls},
         panics::{ContainingExecutor, contain},
     },
-    config::Settings,
-    task,
+    base::{config::Settings, task},
 };
 
 /// Maximum number of incoming connections. Each other member opens up to five.

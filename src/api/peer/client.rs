@@ -29,15 +29,14 @@ use super::{
     protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH},
 };
 use crate::{
-    client::{Dial, codec::BytesCodec, without_status_details},
-    consensus::{CONTROL_BYTES_MAX, HintedResponse, PeerCall, PeerError, Transport},
-    features::repair::PastTransport,
-    members::{Member, Members},
-    proto::{
-        peerpb as pb,
-        peerpb::{EntrySample, PastRequest, PastResponse},
+    base::{
+        proto::peerpb::{self as pb, EntrySample, PastRequest, PastResponse},
+        sync::Mutex,
     },
-    sync::Mutex,
+    cluster::consensus::{CONTROL_BYTES_MAX, HintedResponse, PeerCall, PeerError, Transport},
+    features::repair::PastTransport,
+    net::{Dial, grpc_codec::BytesCodec, without_status_details},
+    store::members::{Member, Members},
 };
 
 /// Time limit for the response to a ping, in election timeouts.
@@ -305,7 +304,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::client::Socket;
+    use crate::net::Socket;
 
     const DIAL_TIME: Duration = Duration::from_millis(200);
 

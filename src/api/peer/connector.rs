@@ -7,9 +7,9 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    client::{Dial, Socket},
-    members::Members,
-    sync::Mutex,
+    base::sync::Mutex,
+    net::{Dial, Socket},
+    store::members::Members,
 };
 
 /// Minimum time between two attempts to open a connection. Calls fail at once in between.

@@ -9,8 +9,8 @@ use bytes::{BufMut as _, BytesMut};
 use prost::Message as _;
 use tokio_util::codec::{Decoder, Encoder, LengthDelimitedCodec};
 
-use crate::consensus::CONTROL_BYTES_MAX;
-pub(super) use crate::proto::peerpb::{Appended, EntrySample, Frame, Hint, frame::Content};
+pub(super) use crate::base::proto::peerpb::{Appended, EntrySample, Frame, Hint, frame::Content};
+use crate::cluster::consensus::CONTROL_BYTES_MAX;
 
 /// First bytes of a connection. They are as long as those of HTTP/2.
 pub(super) type Preface = [u8; 24];

@@ -23,7 +23,7 @@ use super::{
     protocol::check_envelope,
     routes::{ENTRIES_BYTES_MAX, Handlers, Identified},
 };
-use crate::proto::peerpb::{self as pb, control_request::Request, control_response::Response};
+use crate::base::proto::peerpb::{self as pb, control_request::Request, control_response::Response};
 
 enum Next {
     Request(Frame),
@@ -177,8 +177,8 @@ mod tests {
 
     use super::{super::protocol::Envelope, *};
     use crate::{
-        members::{Member, Members},
-        metrics::Metrics,
+        base::metrics::Metrics,
+        store::members::{Member, Members},
     };
 
     fn members(cluster_id: u64, id: u64) -> Members {

@@ -29,12 +29,10 @@ use super::{
     protocol::Envelope,
 };
 use crate::{
-    client::Socket,
-    consensus::{HintedResponse, PeerError},
-    members::Members,
-    proto::peerpb as pb,
-    sync::Mutex,
-    task,
+    base::{proto::peerpb as pb, sync::Mutex, task},
+    cluster::consensus::{HintedResponse, PeerError},
+    net::Socket,
+    store::members::Members,
 };
 
 /// Time limit for the response to a ping, in intervals between pings.
@@ -215,7 +213,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, duplex};
 
     use super::*;
-    use crate::{api::peer::frame::LOG_PREFACE, members::Member};
+    use crate::{api::peer::frame::LOG_PREFACE, store::members::Member};
 
     const INTERVAL: Duration = Duration::from_secs(1);
 

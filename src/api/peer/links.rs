@@ -17,10 +17,10 @@ use super::{
     link::FrameLink,
 };
 use crate::{
-    client::Dial,
-    consensus::{PeerCall, PeerError},
-    members::Members,
-    sync::Mutex,
+    base::sync::Mutex,
+    cluster::consensus::{PeerCall, PeerError},
+    net::Dial,
+    store::members::Members,
 };
 
 /// Time for which a member that has not accepted frames gets gRPC, in election timeouts.

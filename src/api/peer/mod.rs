@@ -26,23 +26,22 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use self::{accept::PeerListener, client::PeerTransport, routes::Handlers, tls::PeerTls};
-use super::net::{
-    dial::dial,
-    listener::{Acceptor, ListenSocket, Protocols},
-};
 use crate::{
-    client::Dial,
-    config::Settings,
-    consensus::{PeerCall, Transport},
-    features::repair::PastTransport,
-    members::Members,
-    metrics::Metrics,
-    proto::{
-        peerpb::{BootstrapRecord, ControlResponse, JoinRequest},
-        profile::Profile,
+    api::listen::listener::{Acceptor, ListenSocket, Protocols},
+    base::{
+        config::Settings,
+        metrics::Metrics,
+        proto::{
+            peerpb::{BootstrapRecord, ControlResponse, JoinRequest},
+            profile::Profile,
+        },
+        task::block_on,
     },
+    cluster::consensus::{PeerCall, Transport},
+    features::repair::PastTransport,
+    net::{Dial, dial::dial},
     service::PeerService,
-    task::block_on,
+    store::members::Members,
 };
 
 /// File descriptors for the incoming and the outgoing connections.

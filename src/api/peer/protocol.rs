@@ -3,8 +3,8 @@
 use hyper::HeaderMap;
 use tonic::{Status, metadata::MetadataMap};
 
-use crate::members::{FEATURE_LEVEL, FEATURE_LEVEL_MIN, Lineage, Members};
-pub(super) use crate::proto::peerpb::Envelope;
+pub(super) use crate::base::proto::peerpb::Envelope;
+use crate::store::members::{FEATURE_LEVEL, FEATURE_LEVEL_MIN, Lineage, Members};
 
 pub(super) const CONTROL_PATH: &str = "/peerpb.PeerControl/Call";
 pub(super) const JOIN_PATH: &str = "/peerpb.PeerControl/Join";
@@ -122,7 +122,7 @@ pub(super) fn check_envelope(envelope: Envelope, members: &Members) -> Result<u6
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::members::Member;
+    use crate::store::members::Member;
 
     #[test]
     fn refuses_a_call_if_either_member_is_too_old() {

@@ -25,15 +25,17 @@ use tower::service_fn;
 
 use super::protocol::{self, CONTROL_PATH, JOIN_PATH, LOG_PATH, SNAPSHOT_PATH};
 use crate::{
-    error::ApiError,
-    members::Members,
-    metrics::Metrics,
-    proto::{
-        peerpb::{self as pb, control_request, control_response},
-        profile::Profile,
+    base::{
+        error::ApiError,
+        metrics::Metrics,
+        proto::{
+            peerpb::{self as pb, control_request, control_response},
+            profile::Profile,
+        },
+        sync::Mutex,
     },
     service::PeerService,
-    sync::Mutex,
+    store::members::Members,
 };
 
 /// Maximum size of a message with log entries, in bytes. It allows the highest value of `--max-request-bytes`, because
@@ -285,7 +287,7 @@ async fn snapshot(State(handlers): State<Arc<Handlers>>, sender: Sender, request
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::members::Member;
+    use crate::store::members::Member;
 
     #[test]
     fn an_initial_member_that_starts_slowly_gets_no_new_id() {

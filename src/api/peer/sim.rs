@@ -15,7 +15,11 @@ use super::{
     routes::{Handlers, Identified},
     tls::PeerTls,
 };
-use crate::{client::Dial, config::Settings, members::Members, metrics::Metrics};
+use crate::{
+    base::{config::Settings, metrics::Metrics},
+    net::Dial,
+    store::members::Members,
+};
 
 impl PeerServer {
     /// Creates a server that ends with `stop`, and that sets `stop` when it is closed.

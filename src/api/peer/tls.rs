@@ -5,14 +5,16 @@
 use std::{io, sync::Arc};
 
 use crate::{
-    api::net::{
-        listener::{Accepts, ListenSocket, Protocols},
-        tls::Tls,
+    api::listen::listener::{Accepts, ListenSocket, Protocols},
+    base::{
+        config::{PeerConfig, Settings, TlsFiles, TlsPolicy, TlsVersion},
+        metrics::Metrics,
+        task,
     },
-    client::tls::{ClientTls, Port, RevocationList, TlsError},
-    config::{PeerConfig, Settings, TlsFiles, TlsPolicy, TlsVersion},
-    metrics::Metrics,
-    task,
+    net::{
+        tls::{ClientTls, Port, RevocationList, TlsError},
+        tls_acceptor::Tls,
+    },
 };
 
 /// Certificates and rules for both directions.

@@ -6,9 +6,8 @@ use hyper::HeaderMap;
 
 use crate::{
     api::connection::exchange::RequestSlot,
-    error::ApiError,
-    limits::{Hold, LimitKind},
-    memory::Charge,
+    base::{error::ApiError, memory::Charge},
+    store::limits::{Hold, LimitKind},
 };
 
 /// Memory of a header besides its value, in bytes.

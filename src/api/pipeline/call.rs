@@ -10,10 +10,7 @@ use axum::{body::Body, extract::Request, http::request::Parts, response::Respons
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body::Body as _;
-use hyper::{
-    HeaderMap, StatusCode, Version,
-    header::EXPECT,
-};
+use hyper::{HeaderMap, StatusCode, Version, header::EXPECT};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -29,18 +26,19 @@ use crate::{
             exchange::Exchange,
             state::Api,
         },
-        net::budget::{Grant, Memory, uncounted_bytes_max},
+        listen::budget::{Grant, Memory, uncounted_bytes_max},
         request::{FrontEnd, credentials, digests, options::CallOptions},
         telemetry::{
             meter::{CallMeter, Meter},
             record::CallRecord,
         },
     },
-    apply::Reservation,
-    error::ApiError,
-    limits::LimitKind,
-    metrics::{Stage, StageTimes},
+    base::{
+        error::ApiError,
+        metrics::{Stage, StageTimes},
+    },
     service::{Caller, Count, UnaryResponse, Write, WriteResult},
+    store::{apply::Reservation, limits::LimitKind},
 };
 
 /// Prefix of the routes of gRPC's health probes.

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::api::net::responsiveness::Sample;
+use crate::api::listen::responsiveness::Sample;
 
 /// An older event is late.
 pub(super) const EVENT_AGE_MAX: Duration = Duration::from_millis(100);

@@ -6,7 +6,7 @@ use crate::{
         codec::scan::Ignored,
         request::{spelling::most_similar, writes::unsupported_parameters},
     },
-    error::ApiError,
+    base::error::ApiError,
 };
 
 /// Field names of one kind of read, and common wrong guesses for them, in lower case and without separators.

@@ -7,17 +7,19 @@ use prost::Message;
 
 use crate::{
     api::{request::writes, telemetry::record::CallRecord},
-    apply::validate::is_read_only,
-    error::ApiError,
-    proto::{
-        etcdserverpb::{
-            AuthRoleListRequest, AuthUserListRequest, DeleteRangeRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
-            PutRequest, RangeRequest, ResponseHeader, TxnRequest,
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{
+                AuthRoleListRequest, AuthUserListRequest, DeleteRangeRequest, LeaseLeasesRequest,
+                LeaseTimeToLiveRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
+            },
+            v3electionpb::{CampaignRequest, LeaderRequest},
+            v3lockpb::LockRequest,
         },
-        v3electionpb::{CampaignRequest, LeaderRequest},
-        v3lockpb::LockRequest,
     },
     service::{Caller, ResponseStream, Services, UnaryResponse},
+    store::apply::validate::is_read_only,
 };
 
 #[allow(clippy::useless_conversion, reason = "generated code converts every response")]

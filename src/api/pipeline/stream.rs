@@ -16,8 +16,10 @@ use crate::{
         request::FrontEnd,
         telemetry::meter::{CallMeter, OpenStream},
     },
-    error::{ApiError, Code},
-    proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse},
+    base::{
+        error::{ApiError, Code},
+        proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse},
+    },
     service::{Renewals, ResponseStream},
 };
 

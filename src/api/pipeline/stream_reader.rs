@@ -20,9 +20,11 @@ use crate::{
         connection::state::Api,
         request::{options, spelling::most_similar, writes},
     },
-    error::ApiError,
-    proto::etcdserverpb::{LeaseKeepAliveRequest, WatchProgressRequest, WatchRequest, watch_request::RequestUnion},
-    sync::Mutex,
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{LeaseKeepAliveRequest, WatchProgressRequest, WatchRequest, watch_request::RequestUnion},
+        sync::Mutex,
+    },
 };
 
 /// Maximum number of warnings that wait for a response.

@@ -22,11 +22,11 @@ use crate::{
             stream_messages,
         },
         connection::state::Api,
-        net::panics::spawn_blocking,
+        listen::panics::spawn_blocking,
         request::{options, writes},
         telemetry::meter::Meter,
     },
-    error::ApiError,
+    base::error::ApiError,
     service::{NameFilter, ResponseStream},
 };
 

@@ -7,9 +7,8 @@ use tokio::time::Instant;
 use super::{admission::StreamHolds, call::Call};
 use crate::{
     api::request::limits::BODY_READ_MAX,
-    error::ApiError,
-    limits::{self, Client, Hold, Limit, LimitKind},
-    memory::Use,
+    base::{error::ApiError, memory::Use},
+    store::limits::{self, Client, Hold, Limit, LimitKind},
 };
 
 /// Largest body of renewals that counts as a request that ends at once, in bytes.

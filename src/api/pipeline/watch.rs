@@ -23,14 +23,15 @@ use crate::{
     api::{
         codec::{shared_text::SharedText, watch_encoder::WatchEncoder},
         connection::connections::Connection,
-        net::budget::{Grant, uncounted_bytes_max},
+        listen::budget::{Grant, uncounted_bytes_max},
     },
-    error::ApiError,
-    limits::Hold,
-    mvcc::Selection,
-    proto::etcdserverpb::WatchRequest,
+    base::{error::ApiError, proto::etcdserverpb::WatchRequest},
     service::{Caller, ResponseStream, WatchSession},
-    watch::{Delivery, WatchSpec},
+    store::{
+        limits::Hold,
+        mvcc::Selection,
+        watch::{Delivery, WatchSpec},
+    },
 };
 
 /// The delivery of a change of this key panics.

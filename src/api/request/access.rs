@@ -23,9 +23,11 @@ use super::{
 };
 use crate::{
     api::codec::reply,
-    config::{Allowed, ConsoleConfig, Settings, Transport},
-    limits::LogLimit,
-    shell,
+    base::{
+        config::{Allowed, ConsoleConfig, Settings, Transport},
+        shell,
+    },
+    store::limits::LogLimit,
 };
 
 /// Path of the JavaScript client, which every page may load.
@@ -273,7 +275,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::{Page::*, *};
-    use crate::config::Settings;
+    use crate::base::config::Settings;
 
     fn access(cors: &str) -> Access {
         let settings = Settings::from_flags([format!("--cors={cors}")]).unwrap();

@@ -5,7 +5,7 @@ use base64_simd::STANDARD;
 use hyper::HeaderMap;
 use md5::{Digest as _, Md5};
 
-use crate::error::ApiError;
+use crate::base::error::ApiError;
 
 /// Headers with a list of `algorithm=base64` (RFC 9530, RFC 3230).
 const DIGEST_HEADERS: [&str; 3] = ["content-digest", "repr-digest", "digest"];

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use hyper::{Request, header::HOST};
 use url::Url;
 
-use crate::config::{Allowed, Settings, Transport};
+use crate::base::config::{Allowed, Settings, Transport};
 
 /// File with the name of the machine.
 const MACHINE_NAME_FILE: &str = "/proc/sys/kernel/hostname";
@@ -92,7 +92,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::config::Settings;
+    use crate::base::config::Settings;
 
     const LOOPBACK: Entrance = Entrance { is_loopback: true, serves_clients: true };
 

@@ -9,7 +9,11 @@ use http_body_util::BodyExt as _;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{api::net::budget::Memory, apply::validate::TXN_DEPTH_MAX, error::ApiError, memory::SMALL_HTTP2_BYTES_MAX};
+use crate::{
+    api::listen::budget::Memory,
+    base::{error::ApiError, memory::SMALL_HTTP2_BYTES_MAX},
+    store::apply::validate::TXN_DEPTH_MAX,
+};
 
 /// Bytes that a message may have in addition to the largest proposal. Same as in etcd.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
@@ -200,7 +204,7 @@ mod tests {
     use http_body_util::StreamBody;
 
     use super::*;
-    use crate::api::net::{
+    use crate::api::listen::{
         budget::{Account, Budget},
         control::ConnectionControl,
     };
@@ -208,7 +212,7 @@ mod tests {
     /// An idle timeout would not end this request, because one byte arrives every second.
     #[tokio::test(start_paused = true)]
     async fn limits_the_time_for_a_body() {
-        crate::clock::watchdog::arm();
+        crate::base::clock::watchdog::arm();
         let slow = stream::unfold((), async |()| {
             tokio::time::sleep(Duration::from_secs(1)).await;
             Some((Ok::<_, std::io::Error>(Frame::data(Bytes::from_static(b" "))), ()))

@@ -14,10 +14,8 @@ use hyper::header::{AUTHORIZATION, HeaderMap};
 use zeroize::Zeroizing;
 
 use crate::{
-    error::ApiError,
-    proto::etcdserverpb::AuthenticateRequest,
+    base::{error::ApiError, proto::etcdserverpb::AuthenticateRequest, sync::Mutex},
     service::{AuthService, Caller},
-    sync::Mutex,
 };
 
 /// Maximum number of stored tokens. When it is reached, all tokens are removed.

@@ -9,7 +9,7 @@ use hyper::{
 
 use super::FrontEnd;
 use crate::api::codec::headers::items;
-use crate::{error::ApiError, input::parse_bool};
+use crate::base::{error::ApiError, input::parse_bool};
 
 /// Metadata key that a client sets to `true` to get an error instead of waiting for a leader.
 static LEADER_METADATA: HeaderName = HeaderName::from_static("hasleader");

@@ -9,7 +9,7 @@ use hyper::{
 };
 
 use super::spelling::most_similar;
-use crate::{
+use crate::base::{
     error::ApiError,
     proto::etcdserverpb::{
         Compare, TxnRequest,

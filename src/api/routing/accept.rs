@@ -18,24 +18,26 @@ use tokio::{
 use tokio_util::{either::Either, sync::CancellationToken};
 
 use super::{middleware, table::Routes};
-use crate::api::{
-    connection::{
-        connections::{self, Admission, Connection, Security},
-        limits::Connections,
-        state::Api,
+use crate::{
+    api::{
+        connection::{
+            connections::{self, Admission, Connection, Security},
+            limits::Connections,
+            state::Api,
+        },
+        listen::{
+            coarse_timer::CoarseTimer,
+            connection_memory::{ConnectionMemory, Protocol},
+            detach::Detachable,
+            listener::{Acceptor, Accepts, Detached, Serves, attach, detach, next, speaks_tls},
+            panics::contain,
+            stream_tasks::StreamTasks,
+            workers::WorkerPool,
+            write_collector::WriteCollector,
+            write_timeout::WriteTimeout,
+        },
     },
-    net::{
-        coarse_timer::CoarseTimer,
-        connection_memory::{ConnectionMemory, Protocol},
-        detach::Detachable,
-        listener::{Acceptor, Accepts, Detached, Serves, attach, detach, next, speaks_tls},
-        panics::contain,
-        reset::Reset,
-        stream_tasks::StreamTasks,
-        workers::WorkerPool,
-        write_collector::WriteCollector,
-        write_timeout::WriteTimeout,
-    },
+    net::reset::Reset,
 };
 
 /// Longest time until the headers of a request have arrived, including the idle time before them. Same as in etcd.
@@ -261,7 +263,7 @@ mod tests {
 
     #[tokio::test]
     async fn sets_keepalive_but_no_timeout_for_unacknowledged_data() {
-        crate::clock::watchdog::arm();
+        crate::base::clock::watchdog::arm();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();

@@ -10,7 +10,7 @@ use hyper::{
 
 use crate::{
     api::{connection::exchange::Exchange, request::access::CLIENT_MODULE_PATH as PATH, telemetry::meter::Meter},
-    metrics::Metrics,
+    base::metrics::Metrics,
 };
 
 const MODULE: &str = include_str!("../../../clients/javascript/revgate.mjs");

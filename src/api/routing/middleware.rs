@@ -35,7 +35,7 @@ use crate::{
             exchange::{Exchange, RequestSlot, ResponseBody},
         },
         console, grpc, kv,
-        net::listener::Serves,
+        listen::listener::Serves,
         request::{
             access::{self, Page},
             cors, head,
@@ -43,8 +43,8 @@ use crate::{
         },
         telemetry::meter::{Arrival, Meter},
     },
-    error::ApiError,
-    limits::{self, Client, LimitKind},
+    base::error::ApiError,
+    store::limits::{self, Client, LimitKind},
 };
 
 /// Prefixes of the paths of RPCs. Only responses to RPCs and to `/kv` count in the metric of sent bytes.

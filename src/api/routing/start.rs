@@ -15,7 +15,7 @@ use hyper::{
 
 use crate::{
     api::{connection::exchange::Exchange, console, telemetry::meter::Meter},
-    metrics::Metrics,
+    base::metrics::Metrics,
 };
 
 const HELP: &str = include_str!("help.txt");

@@ -27,7 +27,7 @@ use crate::{
         telemetry::meter::Meter,
         websocket,
     },
-    error::ApiError,
+    base::error::ApiError,
 };
 
 include!(concat!(env!("OUT_DIR"), "/rpcs.rs"));

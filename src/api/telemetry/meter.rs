@@ -12,7 +12,7 @@ use std::{
 use hyper::{Method as HttpMethod, StatusCode};
 use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge};
 
-use crate::{
+use crate::base::{
     error::{ApiError, Code},
     metrics::Metrics,
 };
@@ -297,7 +297,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::metrics::{Detail, Time};
+    use crate::base::metrics::{Detail, Time};
 
     #[test]
     fn a_wait_for_other_clients_is_no_slow_call() {

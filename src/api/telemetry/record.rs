@@ -9,12 +9,14 @@ use hyper::{HeaderMap, StatusCode};
 
 use super::trace::{FinishedCall, Trace, Tracing};
 use crate::{
-    config::SlowRequestLog,
-    error::{ApiError, Code},
-    limits::{Client, LogLimit, LoggedRange},
-    metrics::StageTimes,
-    proto::etcdserverpb::{self as pb, request_op::Request as Operation},
+    base::{
+        config::SlowRequestLog,
+        error::{ApiError, Code},
+        metrics::StageTimes,
+        proto::etcdserverpb::{self as pb, request_op::Request as Operation},
+    },
     service::{Add, Write},
+    store::limits::{Client, LogLimit, LoggedRange},
 };
 
 /// Longest key prefix in a log line, in bytes.

@@ -30,9 +30,9 @@ use thiserror::Error;
 use self::export::Collector;
 use super::meter::OTHER_METHOD;
 use crate::{
-    client::tls::ClientTls,
-    config::{Settings, TracingConfig},
-    member::spawn_blocking,
+    base::config::{Settings, TracingConfig},
+    cluster::node::spawn_blocking,
+    net::tls::ClientTls,
 };
 
 /// Longest time for sending the last spans during shutdown.

@@ -7,8 +7,8 @@ use super::{
     openapi::document::routes,
 };
 use crate::{
-    proto::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion},
-    watch::Delivery,
+    base::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion},
+    store::watch::Delivery,
 };
 
 pub(super) async fn with_authentication() -> Member {
@@ -40,7 +40,7 @@ fn sound_body(method: &str) -> &'static str {
 /// CVE-2026-33413: some endpoints of etcd did not check the client's credentials.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cve_2026_33413_every_route_checks_the_user() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let member = with_authentication().await;
     for route in routes() {
         let method = route.rpc.name();
@@ -84,7 +84,7 @@ async fn first_line(member: &Member, path: &str, headers: &str, body: &str) -> S
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_logins_get_different_tokens() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let member = with_authentication().await;
     let asking = (0..50).map(|_| member.post("/v3/auth/authenticate", r#"{"name":"root","password":"sesame"}"#));
     let answers = futures_util::future::join_all(asking).await;
@@ -105,7 +105,7 @@ async fn concurrent_logins_get_different_tokens() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn debug_reports_require_root() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let member = with_authentication().await;
     let headers = format!("Authorization: {}\r\n", token_of(&member, r#"{"name":"root","password":"sesame"}"#).await);
     let ann = r#"{"name":"ann","password":"secret"}"#;

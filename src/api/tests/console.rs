@@ -1,7 +1,7 @@
 //! Tests of the routes of the web console. `tests/console` tests the console itself in a browser.
 
 use super::harness::{Member, MemberOptions, header};
-use crate::config::{ConsoleConfig, Transport};
+use crate::base::config::{ConsoleConfig, Transport};
 
 const BROWSER: &str = "Accept: text/html,*/*;q=0.8\r\n";
 

@@ -12,7 +12,7 @@ use super::{
     harness::{Member, REQUEST_BYTES_MAX},
     http2::connect,
 };
-use crate::proto::etcdserverpb::{
+use crate::base::proto::etcdserverpb::{
     PutRequest, WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
 

@@ -9,20 +9,24 @@ use tokio::{
 
 use crate::{
     api::{ClientRequests, HttpListener, HttpServer, Protocols, Serves, Tls, Tracing},
-    apply::{Alarms, Applier, ReplicatedState, fixture},
-    auth::{AuthStore, SimpleTokens, Tokens},
-    bolt,
-    client::tls::{Port, TlsError},
-    clock::SystemClock,
-    config::{AUTH_TOKEN_TTL_DEFAULT, Settings, TlsFiles, Transport},
-    consensus::{Consensus, ConsensusOptions, NoPeers},
-    disk::{RealDisk, sim::SimDisk},
-    lease::Lessor,
-    members::{Member as Peer, Members},
-    metrics::Metrics,
-    mvcc::{Store, StoreOptions},
+    base::{
+        clock::SystemClock,
+        config::{AUTH_TOKEN_TTL_DEFAULT, Settings, TlsFiles, Transport},
+        metrics::Metrics,
+    },
+    cluster::consensus::{Consensus, ConsensusOptions, NoPeers},
+    net::tls::{Port, TlsError},
     service::{BackgroundTasks, Services},
-    watch::{Hub, HubOptions},
+    store::{
+        apply::{Alarms, Applier, ReplicatedState, fixture},
+        auth::{AuthStore, SimpleTokens, Tokens},
+        bolt,
+        disk::{RealDisk, sim::SimDisk},
+        lease::Lessor,
+        members::{Member as Peer, Members},
+        mvcc::{Store, StoreOptions},
+        watch::{Hub, HubOptions},
+    },
 };
 
 /// Largest proposal of the test member, in bytes.

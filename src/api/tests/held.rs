@@ -11,7 +11,7 @@ use super::{
     plain_sockets::log_in,
     sockets::Socket,
 };
-use crate::config::{Allowed, Transport};
+use crate::base::config::{Allowed, Transport};
 
 const OTHER_PAGE: (&str, &str) = ("origin", "http://localhost:5173");
 

@@ -13,7 +13,7 @@ use prost::Message as _;
 use tokio::{net::TcpStream, task::JoinHandle};
 
 use super::harness::Member;
-use crate::{disk::sim::Call, proto::etcdserverpb::PutRequest};
+use crate::{base::proto::etcdserverpb::PutRequest, store::disk::sim::Call};
 
 pub(super) type Sender = SendRequest<Full<Bytes>>;
 

@@ -12,7 +12,7 @@ use super::{
     harness::load_tls,
     tls::{Authority, files},
 };
-use crate::{api::Tls, config::OidcConfig, features::oidc::issuer::load_keys};
+use crate::{api::Tls, base::config::OidcConfig, features::oidc::issuer::load_keys};
 
 fn config(issuer: String) -> OidcConfig {
     OidcConfig { issuer, api_server: None, audience: "kv".into(), ca_file: None, token_file: None, jwks_file: None }
@@ -39,7 +39,7 @@ async fn start_issuer(tls: Arc<Tls>) -> String {
 
 #[tokio::test]
 async fn a_new_ca_and_a_new_token_take_effect() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("new"));
     let (files, ca, token) = (files(dir.path()), dir.path().join("ca"), dir.path().join("token"));
     authority.sign("issuer").write(&files);

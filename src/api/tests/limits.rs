@@ -1,7 +1,7 @@
 //! Tests of the limits on sizes, times and connections.
 
 use super::harness::{Member, REQUEST_BYTES_MAX};
-use crate::proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request};
+use crate::base::proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request};
 
 fn put_of(value_bytes: usize) -> String {
     format!(r#"{{"key":"Zm9v","value":"{}"}}"#, base64_simd::STANDARD.encode_to_string(vec![b'x'; value_bytes]))

@@ -4,7 +4,10 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::harness::Member;
-use crate::{apply::DELETED_KEYS_MAX, lease::LEASES_MAX, metrics::Metrics};
+use crate::{
+    base::metrics::Metrics,
+    store::{apply::DELETED_KEYS_MAX, lease::LEASES_MAX},
+};
 
 /// Starts a member at the highest feature level.
 pub(super) async fn start() -> Member {

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     api::METRICS_CONNECTIONS_MAX,
-    config::{Allowed, Transport},
+    base::config::{Allowed, Transport},
 };
 
 async fn get(member: &Member, path: &str) -> HttpResponse {
@@ -68,7 +68,7 @@ async fn metrics_listeners_serve_no_websockets() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn debug_endpoints_require_root_only_on_the_client_port() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let member = with_authentication().await;
     for path in ["/debug/watchers", "/debug/pipeline", "/debug/cluster"] {
         assert_eq!(member.get(path).await.status, 401, "{path}");

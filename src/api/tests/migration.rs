@@ -37,7 +37,7 @@ async fn refuses_foreign_pages_and_restrictions_that_would_be_ignored() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_state_can_be_read_without_a_login_and_only_on_the_metrics_port() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let member = with_authentication().await;
     assert_eq!(member.get("/migration").await.status, 401);
     assert_eq!(member.connect_metrics().await.request("GET", "/migration", "", "").await.status, 200);

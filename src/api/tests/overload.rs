@@ -60,7 +60,7 @@ async fn a_full_member_lets_a_new_stream_reconnect() {
                 }
             };
             sessions.push(session);
-            if reason == crate::watch::CreateError::MemberFull.to_string() {
+            if reason == crate::store::watch::CreateError::MemberFull.to_string() {
                 break;
             }
         }
@@ -153,7 +153,7 @@ async fn limit_errors_name_the_limit_and_its_flag() {
             assert!(text.contains(&format!(r#""advice":"{advice}"#)), "{text}");
         }
     }
-    let advice = member.server.api.advice(&crate::error::ApiError::NoSpace).unwrap();
+    let advice = member.server.api.advice(&crate::base::error::ApiError::NoSpace).unwrap();
     assert!(advice.contains("--quota-backend-bytes"), "{advice}");
     member.stop().await;
 }

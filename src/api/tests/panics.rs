@@ -24,12 +24,12 @@ use super::{
 };
 use crate::{
     api::{
-        net::panics::{contain, spawn_blocking},
+        listen::panics::{contain, spawn_blocking},
         pipeline::{call::PANICKING_REQUEST_BYTES, watch::PANICKING_KEY},
     },
-    apply,
+    base::sync::Mutex,
     server::panic_hook,
-    sync::Mutex,
+    store::apply,
 };
 
 const CHILD_VARIABLE: &str = "REVGATE_TEST_HAS_OWN_PROCESS";
@@ -175,7 +175,7 @@ fn a_panic_in_the_blocking_work_of_a_request_fails_only_that_work() {
 
 #[test]
 fn a_panic_in_apply_ends_the_process() {
-    assert_aborts("src/apply/", async || {
+    assert_aborts("src/store/apply/", async || {
         let member = Member::start().await;
         member.connect().await.request("PUT", &format!("/kv/{}", apply::PANICKING_KEY), "", "").await;
     });

@@ -3,7 +3,7 @@
 use futures_util::future::join;
 
 use super::harness::{Member, header};
-use crate::{proto::etcdserverpb::RangeRequest, service::Caller};
+use crate::{base::proto::etcdserverpb::RangeRequest, service::Caller};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counts_each_method_and_status_in_its_own_series() {

@@ -9,7 +9,7 @@ use super::{
     harness::{Member, MemberOptions, header},
     sockets::Socket,
 };
-use crate::config::{Allowed, Transport};
+use crate::base::config::{Allowed, Transport};
 
 const OTHER_PAGE: (&str, &str) = ("origin", "http://localhost:5173");
 

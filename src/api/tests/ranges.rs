@@ -10,13 +10,13 @@ use super::harness::{Client, Member, header, status};
 use crate::{
     api::{
         codec::{compression::Encoding, range_writer::RangeWriter},
-        net::{
+        listen::{
             budget::{Account, Budget, Memory},
             control::ConnectionControl,
         },
         pipeline::range::{EncodedResponse, FirstPart, RangeBody, StreamResources, range_pieces},
     },
-    proto::etcdserverpb as pb,
+    base::proto::etcdserverpb as pb,
     service::{Caller, ClientKey, FairSemaphore},
 };
 
@@ -190,7 +190,7 @@ async fn a_deadline_within_a_grpc_message_cancels_the_stream() {
     member.stop().await;
 }
 
-fn handled(metrics: &crate::metrics::Metrics, code: &str) -> u64 {
+fn handled(metrics: &crate::base::metrics::Metrics, code: &str) -> u64 {
     metrics.rpc_handled.with_label_values(&["unary", "etcdserverpb.KV", "Range", code]).get()
 }
 

@@ -112,7 +112,7 @@ async fn malformed_bodies_are_client_errors() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn allows_pages_of_any_origin_on_request() {
-    let transport = crate::config::Transport { cors: crate::config::Allowed::Any, ..Default::default() };
+    let transport = crate::base::config::Transport { cors: crate::base::config::Allowed::Any, ..Default::default() };
     let member = Member::with(super::harness::MemberOptions { transport, ..Default::default() }).await;
     let options = member.connect().await.request("OPTIONS", "/v3/kv/range", "Origin: http://a\r\n", "").await;
     assert_eq!((options.status, options.body.as_str()), (200, ""));

@@ -8,7 +8,7 @@ use super::{
     plain_sockets::log_in,
     sockets::Socket,
 };
-use crate::memory::Use;
+use crate::base::memory::Use;
 
 async fn put_all(member: &Member, keys: impl IntoIterator<Item = impl ToString>) {
     let steps = Vec::from_iter(keys.into_iter().map(|key| json!({"put": key.to_string(), "value": "v"})));

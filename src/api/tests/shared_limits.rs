@@ -22,7 +22,7 @@ use super::{
     grpc::{framed, watch_of},
     harness::Member,
 };
-use crate::{limits::LimitKind, proto::etcdserverpb::LeaseKeepAliveRequest};
+use crate::{base::proto::etcdserverpb::LeaseKeepAliveRequest, store::limits::LimitKind};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -118,7 +118,7 @@ async fn add_tenants(member: &Member) -> Tenant {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_that_uses_up_a_limit_stops_no_other() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let watch = || framed(0, &watch_of(b"bank/a".to_vec()).encode_to_vec());
     for (kind, max, route) in [
         (LimitKind::Connections, 40, WATCH),
@@ -191,7 +191,7 @@ async fn a_tenant_that_uses_up_a_limit_stops_no_other() {
 
 #[tokio::test]
 async fn a_watch_with_an_initial_state_is_refused_before_its_response_begins() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let member = with_authentication().await;
     let (root, limit) = (Tenant::log_in(&member, "root").await, &member.server.api.services.core.limits.watches);
     limit.set_max(0);

@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::harness::{Member, MemberOptions};
-use crate::{config::Transport, metrics::Metrics};
+use crate::base::{config::Transport, metrics::Metrics};
 
 const UPGRADE: &str = "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                        Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";

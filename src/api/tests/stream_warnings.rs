@@ -6,7 +6,7 @@ use super::{
     harness::{Member, MemberOptions, header},
     sockets::Socket,
 };
-use crate::config::Transport;
+use crate::base::config::Transport;
 
 const WATCH: &str = r#"{"create_request":{"key":"YQ=="}}"#;
 /// Path, request, and a part of its warning. Correct requests have none.

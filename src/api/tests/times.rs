@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::harness::Member;
-use crate::mvcc::Stamp;
+use crate::store::mvcc::Stamp;
 
 /// Writes a key past the log, with a time in milliseconds since the Unix epoch.
 fn write_at(member: &Member, millis: Option<u64>) {

@@ -22,11 +22,9 @@ use tokio_rustls::{
 
 use super::harness::{Member, MemberOptions, load_tls};
 use crate::{
-    api::{
-        Tls,
-        net::tls::{HANDSHAKE_MAX, common_name},
-    },
-    config::{TlsFiles, TlsVersion},
+    api::Tls,
+    base::config::{TlsFiles, TlsVersion},
+    net::tls_acceptor::{HANDSHAKE_MAX, common_name},
 };
 
 const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
@@ -139,7 +137,7 @@ async fn shake(tls: &Arc<Tls>, connector: TlsConnector) -> Result<(CertificateDe
 
 #[tokio::test]
 async fn requires_client_certificates_and_reads_their_names() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
     let (authority, other) = (Authority::new("ours"), Authority::new("other"));
     let files = TlsFiles { trusted_ca: Some(dir.path().join("ca.pem")), ..files(dir.path()) };
@@ -169,7 +167,7 @@ fn uses_the_last_common_name() {
 
 #[tokio::test]
 async fn enforces_the_lowest_tls_version() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new("ours");
     let files = files(dir.path());
@@ -184,7 +182,7 @@ async fn enforces_the_lowest_tls_version() {
 
 #[tokio::test(start_paused = true)]
 async fn limits_the_time_for_a_handshake() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
     let files = files(dir.path());
     Authority::new("ours").sign("server").write(&files);
@@ -200,7 +198,7 @@ async fn limits_the_time_for_a_handshake() {
 
 #[tokio::test]
 async fn reloads_changed_certificates_if_they_are_valid() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new("ours");
     let files = files(dir.path());

@@ -16,7 +16,7 @@ use super::{
     harness::{Member, MemberOptions, load_tls},
     tls::{Authority, files},
 };
-use crate::{api::Tracing, config::TracingConfig};
+use crate::{api::Tracing, base::config::TracingConfig};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "b7ad6b7169203331";
@@ -147,7 +147,7 @@ async fn samples_requests_without_a_trace_at_the_configured_rate() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn verifies_the_certificate_of_the_collector() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
     let (authority, other) = (Authority::new("ours"), Authority::new("other"));
     let (files, ours, others) = (files(dir.path()), dir.path().join("ca.pem"), dir.path().join("other.pem"));

@@ -10,8 +10,8 @@ use tokio_tungstenite::{
 
 use super::harness::{Member, MemberOptions, header, status};
 use crate::{
-    config::{Allowed, Transport},
-    disk::sim::Call,
+    base::config::{Allowed, Transport},
+    store::disk::sim::Call,
 };
 
 fn only(entry: &str) -> Allowed {

@@ -9,7 +9,7 @@ use super::{
     plain_sockets::log_in,
     sockets::Socket,
 };
-use crate::config::{Allowed, Transport};
+use crate::base::config::{Allowed, Transport};
 
 const PATH: &str = "/kv?transaction";
 const CREATE: &str = r#"{"if":[{"key":"a","exists":false}],"do":[{"add":"a","value":2,"ttl":600}]}"#;

@@ -18,7 +18,7 @@ use crate::{
         connection::connections::Connection,
         pipeline::stream::Disconnect,
     },
-    error::{ApiError, Code},
+    base::error::{ApiError, Code},
 };
 
 /// Largest message, as a multiple of the largest request. Up to this size, a request that is too large gets an error

@@ -39,7 +39,7 @@ use tokio_tungstenite::{
 };
 
 use super::inbound::Inbound;
-use crate::api::{codec::shared_text::SharedText, net::budget::Account};
+use crate::api::{codec::shared_text::SharedText, listen::budget::Account};
 
 /// Size of a socket's read buffer, in bytes. Every open socket has such a buffer, so the size is much smaller than
 /// tungstenite's default of 128 KiB.
@@ -229,7 +229,7 @@ mod tests {
 
     #[tokio::test]
     async fn keeps_few_pongs_for_a_client_that_does_not_read() {
-        crate::clock::watchdog::arm();
+        crate::base::clock::watchdog::arm();
         const PINGS: usize = 1000;
         let (near, far) = tokio::io::duplex(1024);
         let mut socket = Socket::on(near, 1 << 20).await;
@@ -251,7 +251,7 @@ mod tests {
     /// responds.
     #[tokio::test]
     async fn writes_pongs_between_texts() {
-        crate::clock::watchdog::arm();
+        crate::base::clock::watchdog::arm();
         const TEXTS: usize = 20;
         let (near, far) = tokio::io::duplex(64);
         let mut socket = Socket::on(near, 1 << 20).await;

@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use crate::{
     api::codec::headers::{items, set_text},
-    error::ApiError,
+    base::error::ApiError,
 };
 
 /// Supported version of the WebSocket protocol.

@@ -14,8 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::protocol::frame::{FrameHeader, coding::OpCode};
 
 use crate::{
-    api::net::budget::{Account, Grant},
-    memory::SMALL_BYTES_MAX,
+    api::listen::budget::{Account, Grant},
+    base::memory::SMALL_BYTES_MAX,
 };
 
 /// Longest header of a frame, in bytes.
@@ -165,7 +165,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::api::net::{budget::Budget, control::ConnectionControl};
+    use crate::api::listen::{budget::Budget, control::ConnectionControl};
 
     const LARGE_BYTES: usize = 100_000;
 

@@ -8,14 +8,14 @@ use serde_json::json;
 
 use super::bindings::{Subject, bind, unbind};
 use crate::{
+    base::proto::{
+        authpb::{self, UserAddOptions},
+        etcdserverpb as pb,
+    },
     cli::{
         client::{Client, CommandError, read_password, read_piped_password},
         keys::{Target, columns, hint_at_folder, shown, write_json},
         output::{terminal, write},
-    },
-    proto::{
-        authpb::{self, UserAddOptions},
-        etcdserverpb as pb,
     },
 };
 

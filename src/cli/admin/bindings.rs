@@ -5,13 +5,15 @@
 use clap::{Args, builder::NonEmptyStringValueParser};
 
 use crate::{
-    auth::{
+    base::{
+        error::ApiError,
+        proto::{authpb::UserAddOptions, etcdserverpb as pb},
+    },
+    cli::client::{Client, CommandError},
+    store::auth::{
         ROOT,
         oidc::{BINDING_PREFIX, service_account_subject},
     },
-    cli::client::{Client, CommandError},
-    error::ApiError,
-    proto::{authpb::UserAddOptions, etcdserverpb as pb},
 };
 
 /// The subject of OIDC tokens.

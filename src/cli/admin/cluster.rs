@@ -4,14 +4,16 @@ use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 
 use crate::{
+    base::{
+        input::{Id, lowercase_scheme},
+        proto::etcdserverpb::{self as pb, AlarmType, Member, alarm_request::AlarmAction as Action},
+        sort,
+    },
     cli::{
         client::{Client, CommandError},
         keys::{columns, write_json},
         output::write,
     },
-    input::{Id, lowercase_scheme},
-    proto::etcdserverpb::{self as pb, AlarmType, Member, alarm_request::AlarmAction as Action},
-    sort,
 };
 
 #[derive(Clone, Debug, Subcommand)]

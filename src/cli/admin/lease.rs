@@ -4,12 +4,12 @@ use clap::Subcommand;
 use serde_json::json;
 
 use crate::{
+    base::input::{Id, parse_ttl},
     cli::{
         client::{Client, CommandError, leases},
         keys::{columns, shown, write_json, write_name},
         output::write,
     },
-    input::{Id, parse_ttl},
 };
 
 #[derive(Clone, Debug, Subcommand)]

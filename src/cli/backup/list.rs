@@ -7,13 +7,10 @@ use serde_json::{Value, json};
 
 use super::source;
 use crate::{
-    cli::{
-        output,
-        output::{EXIT_FAILED, EXIT_USAGE},
-    },
+    base::input::{format_bytes, format_time},
+    cli::output::{self, EXIT_FAILED, EXIT_USAGE},
     features::backup::{Catalog, Identities, Retries},
-    input::{format_bytes, format_time},
-    mvcc::Position,
+    store::mvcc::Position,
 };
 
 /// Flags of `revgate backup list`.

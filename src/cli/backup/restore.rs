@@ -7,13 +7,12 @@ use clap::Args;
 use super::source::{self, SourceFlags};
 use crate::{
     cli::{
-        output,
-        output::{EXIT_FAILED, EXIT_USAGE, progress::Bar},
-        snapshot::{member, member::MemberFlags},
+        output::{self, EXIT_FAILED, EXIT_USAGE, progress::Bar},
+        snapshot::member::{self, MemberFlags},
     },
     features::backup::{ExactState, Rebuilt, Target},
-    mvcc::JumpPlan,
     server::offline::{Jump, OfflineError, RestoreOptions, RestoreReport, begin_restore, restore_backup},
+    store::mvcc::JumpPlan,
 };
 
 /// Flags of `revgate backup restore`.

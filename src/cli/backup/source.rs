@@ -5,10 +5,12 @@ use std::{path::PathBuf, time::Duration};
 use clap::Args;
 
 use crate::{
+    base::{
+        clock::{Clock as _, DOUBT_MILLIS_MAX, SystemClock},
+        input::{format_time, parse_time},
+    },
     cli::{client::own_command, output::write_error},
-    clock::{Clock as _, DOUBT_MILLIS_MAX, SystemClock},
     features::backup::{Identities, Location, Reader, Rebuilt, Retries, Target, Timeline},
-    input::{format_time, parse_time},
 };
 
 /// Options for reading the objects of a backup.

@@ -10,12 +10,9 @@ use super::{
     source::{self, SourceFlags},
 };
 use crate::{
-    cli::{
-        output,
-        output::{EXIT_FAILED, EXIT_USAGE, progress::Bar},
-    },
+    base::input::{format_age, format_time, parse_duration},
+    cli::output::{self, EXIT_FAILED, EXIT_USAGE, progress::Bar},
     features::backup::{BackupError, Reader, Rebuilt, Target, Verification},
-    input::{format_age, format_time, parse_duration},
     server::offline::try_restore,
 };
 

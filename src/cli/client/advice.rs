@@ -4,7 +4,7 @@
 
 use std::{env, ffi::OsString, os::unix::ffi::OsStrExt as _};
 
-use crate::shell;
+use crate::base::shell;
 
 /// Commands that the texts of members advise for their own cluster. `member del` is often meant for another member.
 const ADVISED_BY_MEMBERS: [&str; 12] = [

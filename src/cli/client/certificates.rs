@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use super::{error::ClientError, warnings::Warnings};
 use crate::{
     api::ClientTls,
-    client::tls::{Stamp, stamp},
+    net::tls::{Stamp, stamp},
 };
 
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use super::{
     warnings::Warnings,
     watch::{WatchConnection, watch_request},
 };
-use crate::proto::etcdserverpb::{
+use crate::base::proto::etcdserverpb::{
     RangeRequest, WatchProgressRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
 

@@ -14,12 +14,11 @@ use super::{
     flags::ClientFlags,
 };
 use crate::{
+    base::{error::ApiError, task},
     cli::{
         output::{EXIT_FAILED, failed},
         process::signals,
     },
-    error::ApiError,
-    task,
 };
 
 /// Exit code of a command that failed, for example because no member is reachable.

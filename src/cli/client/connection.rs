@@ -38,8 +38,10 @@ use super::{
 };
 use crate::{
     api::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT, JsonMessage, JsonObject, JsonValue, connect_tcp},
-    input::text::read_token,
-    proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse},
+    base::{
+        input::text::read_token,
+        proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse},
+    },
 };
 
 /// Maximum size of a response that is read into memory, in bytes.

@@ -5,8 +5,8 @@
 
 use super::error::ClientError;
 use crate::{
-    error::{ApiError, Code, QUOTA_ADVICE},
-    watch::CreateError,
+    base::error::{ApiError, Code, QUOTA_ADVICE},
+    store::watch::CreateError,
 };
 
 /// Each refusal of etcd or revgate begins with some of these names.

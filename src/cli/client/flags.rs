@@ -17,11 +17,13 @@ use super::{
     password::read_password,
 };
 use crate::{
-    config::FollowConfig,
-    input::{lowercase_scheme, parse_duration, text::without_line_break},
-    proto::etcdserverpb::AuthenticateRequest,
+    base::{
+        config::FollowConfig,
+        input::{lowercase_scheme, parse_duration, text::without_line_break},
+        proto::etcdserverpb::AuthenticateRequest,
+        shell,
+    },
     server::flags::urls,
-    shell,
 };
 
 /// Heading of these options in the help text.

@@ -1,7 +1,7 @@
 //! Leases: requests that several commands use.
 
 use super::{Client, ClientError, CommandError, decode_line, encode};
-use crate::{input::Id, proto::etcdserverpb as pb};
+use crate::base::{input::Id, proto::etcdserverpb as pb};
 
 /// Returns true if the lease exists. In its last second, its remaining lifetime is 0. After that, it is negative.
 pub(in crate::cli) fn exists(status: &pb::LeaseTimeToLiveResponse) -> bool {

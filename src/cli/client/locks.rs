@@ -2,7 +2,7 @@
 
 use super::{Client, ClientError};
 use crate::{
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    base::proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     service::lock_key::{LockKey, LockProof},
 };
 

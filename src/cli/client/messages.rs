@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use super::error::{ClientError, StatusBody};
 use crate::{
     api::{JsonMessage, JsonValue, read_message},
-    proto::{
+    base::proto::{
         etcdserverpb::{
             Compare, PutRequest, RangeRequest, TxnRequest,
             compare::{CompareTarget, TargetUnion},
@@ -97,7 +97,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::proto::etcdserverpb::{RangeResponse, WatchResponse};
+    use crate::base::proto::etcdserverpb::{RangeResponse, WatchResponse};
 
     #[test]
     fn decodes_numbers_as_text_and_omitted_fields() {

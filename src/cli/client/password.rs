@@ -10,8 +10,8 @@ use rustix::{
 };
 
 use crate::{
+    base::input::text::{self, TextError},
     cli::output::write_error,
-    input::text::{self, TextError},
 };
 
 /// Maximum size of the input that contains a password, in bytes.

@@ -9,7 +9,7 @@ use super::{
     error::{ClientError, WatchError},
     lines::Lines,
 };
-use crate::proto::{
+use crate::base::proto::{
     etcdserverpb::{RangeRequest, ResponseHeader, WatchResponse},
     mvccpb::{Event, KeyValue, event::EventType},
 };

@@ -27,12 +27,12 @@ use tokio_tungstenite::{
 use tokio_util::io::InspectReader;
 
 use super::{connection::Client, error::ClientError};
-use crate::client;
+use crate::net;
 
 const PROGRESS_REQUEST: &str = r#"{"progress_request":{}}"#;
 
 pub(super) struct Socket {
-    stream: WebSocketStream<Box<dyn client::Socket>>,
+    stream: WebSocketStream<Box<dyn net::Socket>>,
     /// Time without a message after which the socket sends a ping. The member has the same time to respond.
     interval: Duration,
     ping_at: Instant,

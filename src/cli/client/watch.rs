@@ -12,8 +12,8 @@ use super::{
     socket::Socket,
 };
 use crate::{
-    proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
-    watch::SKIPPED_REASON,
+    base::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
+    store::watch::SKIPPED_REASON,
 };
 
 /// A stream of messages from one connection.

@@ -9,10 +9,12 @@ use std::{
 use clap::Args;
 
 use crate::{
-    bolt::DamagedRange,
-    disk::{Disk, RealDisk},
-    mvcc::{Revision, buckets},
     server::offline::{CheckReport, check_file, input_name},
+    store::{
+        bolt::DamagedRange,
+        disk::{Disk, RealDisk},
+        mvcc::{Revision, buckets},
+    },
 };
 
 use crate::cli::output::{self, EXIT_FAILED};

@@ -6,11 +6,13 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use crate::{
-    bolt::BucketUse,
-    disk::{Disk, RealDisk},
-    input::format_bytes,
-    mvcc::KeyUsage,
+    base::input::format_bytes,
     server::offline::{Inspected, inspect_file},
+    store::{
+        bolt::BucketUse,
+        disk::{Disk, RealDisk},
+        mvcc::KeyUsage,
+    },
 };
 
 use crate::cli::output::{self, EXIT_FAILED};

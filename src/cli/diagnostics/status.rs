@@ -9,12 +9,11 @@ use serde_json::Value;
 use super::doctor::{EXIT_UNREACHABLE, checks_text, connect, findings_text, is_healthy, read_report};
 use crate::{
     api::{ClusterDiagnosis, ClusterJson, MemberJson},
+    base::input::{format_age, format_bytes},
     cli::{
         client::{ClientError, ClientFlags},
-        output,
-        output::{EXIT_FAILED, terminal::field},
+        output::{self, EXIT_FAILED, terminal::field},
     },
-    input::{format_age, format_bytes},
     service::format_duration,
 };
 

@@ -8,12 +8,12 @@ use clap::Args;
 
 use super::protected::is_protected;
 use crate::{
+    base::proto::mvccpb::KeyValue,
     cli::{
         client::{Client, CommandError, despite_outage},
         keys::{Pages, Target, shown},
         output::warn,
     },
-    proto::mvccpb::KeyValue,
 };
 
 /// Options of `revgate exec` that set variables.

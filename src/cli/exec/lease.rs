@@ -12,9 +12,8 @@ use tokio::{
 };
 
 use crate::{
+    base::{proto::etcdserverpb::LeaseGrantResponse, task},
     cli::client::{Client, ClientError, Warnings, leases},
-    proto::etcdserverpb::LeaseGrantResponse,
-    task,
 };
 
 /// Number of renewals during the lifetime of a lease. A failed renewal is not repeated before the next regular one.

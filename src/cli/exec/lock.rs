@@ -12,19 +12,21 @@ use tokio::time::{self, Instant};
 
 use super::lease::Lease;
 use crate::{
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{
+                PutRequest, RangeRequest, TxnRequest, TxnResponse,
+                range_request::{SortOrder, SortTarget},
+                request_op::Request,
+            },
+            mvccpb::KeyValue,
+        },
+    },
     cli::{
         client::{Changes, Client, ClientError, CommandError, Update, Warnings, leases, put_if},
         keys::{Target, shown},
         output::terminal,
-    },
-    error::ApiError,
-    proto::{
-        etcdserverpb::{
-            PutRequest, RangeRequest, TxnRequest, TxnResponse,
-            range_request::{SortOrder, SortTarget},
-            request_op::Request,
-        },
-        mvccpb::KeyValue,
     },
     service::simple_txn::{first_entry, operation},
 };

@@ -8,6 +8,14 @@ use clap::Args;
 
 use crate::{
     api::{entry_json, json_write},
+    base::{
+        proto::{
+            authpb::permission::Type,
+            etcdserverpb::{self as pb, RangeRequest},
+            mvccpb::KeyValue,
+        },
+        sort,
+    },
     cli::{
         client::{
             Client, ClientError, ClientFlags, CommandError,
@@ -16,13 +24,7 @@ use crate::{
         keys::{Pages, Target, columns, shown, write_object},
         output::write,
     },
-    proto::{
-        authpb::permission::Type,
-        etcdserverpb::{self as pb, RangeRequest},
-        mvccpb::KeyValue,
-    },
     service::lock_key::LockKey,
-    sort,
 };
 
 /// Flags of `revgate locks`.

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     api::{entry_json, json_write},
+    base::input::{parse_duration, parse_ttl},
     cli::{
         client::{Client, ClientFlags, CommandError, only_one},
         keys::{shown, write_object},
@@ -32,7 +33,6 @@ use crate::{
             signals::Signals,
         },
     },
-    input::{parse_duration, parse_ttl},
 };
 
 /// Lifetime of the lease of a lock without `--ttl`, in seconds.

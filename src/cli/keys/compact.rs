@@ -8,8 +8,8 @@ use super::{
     text::write_json,
 };
 use crate::{
+    base::proto::etcdserverpb::CompactionRequest,
     cli::client::{Client, ClientFlags, CommandError},
-    proto::etcdserverpb::CompactionRequest,
 };
 
 /// Flags of `revgate compact`.

@@ -7,9 +7,11 @@ use bytes::Bytes;
 
 use super::targets::Targets;
 use crate::{
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{RangeRequest, RangeResponse},
+    },
     cli::client::{Change, Client, ClientError, despite_outage},
-    error::ApiError,
-    proto::etcdserverpb::{RangeRequest, RangeResponse},
 };
 
 #[derive(Debug)]

@@ -8,9 +8,11 @@ use serde_json::Value;
 use super::{fields::changed_fields, text::shown};
 use crate::{
     api::entry_json::Values,
+    base::{
+        kubernetes::{self, DecodeOptions, Decoded},
+        proto::mvccpb::KeyValue,
+    },
     cli::output::write_error,
-    kubernetes::{self, DecodeOptions, Decoded},
-    proto::mvccpb::KeyValue,
 };
 
 /// Flags for decoding values.

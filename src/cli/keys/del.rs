@@ -14,11 +14,11 @@ use super::{
     text::{shown, write_json},
 };
 use crate::{
+    base::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest},
     cli::{
         client::{Client, ClientFlags, CommandError},
         output::{write, write_error},
     },
-    proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest},
 };
 
 /// A deletion of at least this many keys asks for confirmation on a terminal.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::text::changed_lines;
-use crate::sort;
+use crate::base::sort;
 
 /// Fields that change as a side effect of other changes.
 const BOOKKEEPING: [&str; 4] = [

@@ -20,12 +20,14 @@ use super::{
 };
 use crate::{
     api::entry_json,
+    base::{
+        input::parse_duration,
+        proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    },
     cli::{
         client::{Changes, Client, ClientFlags, CommandError, Update, despite_outage},
         output::write,
     },
-    input::parse_duration,
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
 /// Time for the read at the end of `--wait`. It lets the client pass two silent members.

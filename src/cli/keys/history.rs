@@ -20,6 +20,7 @@ use super::{
     text::changed_lines,
 };
 use crate::{
+    base::proto::etcdserverpb::{RangeRequest, WatchProgressRequest, watch_request::RequestUnion},
     cli::{
         client::{
             Change, Client, ClientError, ClientFlags, CommandError, WatchConnection, WatchError, despite_overload,
@@ -27,7 +28,6 @@ use crate::{
         },
         output::{self, write},
     },
-    proto::etcdserverpb::{RangeRequest, WatchProgressRequest, watch_request::RequestUnion},
 };
 
 /// Time without a message after which the history of a deleted key counts as complete. Needed because etcd does not

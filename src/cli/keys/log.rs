@@ -19,18 +19,20 @@ use super::{
     text::shown,
 };
 use crate::{
+    base::{
+        input::format_time,
+        proto::{
+            etcdserverpb::{RangeRequest, WatchProgressRequest, watch_request::RequestUnion},
+            mvccpb::KeyValue,
+        },
+        task,
+    },
     cli::{
         backup::source::{self, SourceFlags},
         client::{Change, Client, ClientError, ClientFlags, CommandError, WatchConnection, WatchError, watch_request},
         output::{self, write, write_error},
     },
     features::backup::{self, BackupError, Logged},
-    input::format_time,
-    proto::{
-        etcdserverpb::{RangeRequest, WatchProgressRequest, watch_request::RequestUnion},
-        mvccpb::KeyValue,
-    },
-    task,
 };
 
 /// Flags of `revgate log`.

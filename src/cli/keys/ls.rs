@@ -16,11 +16,11 @@ use super::{
     text::{columns, shown, write_entry, write_json, write_name},
 };
 use crate::{
+    base::proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     cli::{
         client::{Client, ClientFlags, CommandError},
         output::write,
     },
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
 /// Indentation of each level of a tree.

@@ -7,11 +7,11 @@ use tokio::time::timeout;
 
 use super::{target::Target, text::shown};
 use crate::{
+    base::proto::etcdserverpb::{RangeRequest, RangeResponse},
     cli::{
         client::{Client, ClientError, CommandError},
         output::warn,
     },
-    proto::etcdserverpb::{RangeRequest, RangeResponse},
 };
 
 /// Maximum number of keys that are compared with the missing key.

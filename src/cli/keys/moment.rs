@@ -10,14 +10,16 @@ use tokio::time;
 
 use super::target::Target;
 use crate::{
+    base::{
+        clock::{Clock as _, DOUBT_MILLIS_MAX, SystemClock},
+        error::ApiError,
+        input::{format_time, parse_time},
+    },
     cli::{
         client::{Client, ClientError, CommandError, WatchConnection, WatchError, query_value, watch_request},
         output::{terminal, write_error},
     },
-    clock::{Clock as _, DOUBT_MILLIS_MAX, SystemClock},
-    error::ApiError,
-    input::{format_time, parse_time},
-    mvcc::Doubt,
+    store::mvcc::Doubt,
 };
 
 /// Maximum time to find the oldest revision for an error message.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::target::Target;
 use crate::{
+    base::proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     cli::client::{Client, ClientError},
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
 /// Number of keys on a page with values.

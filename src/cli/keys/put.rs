@@ -17,9 +17,11 @@ use super::{
     text::{shown, write_json},
 };
 use crate::{
+    base::{
+        input::{Id, parse_ttl},
+        proto::etcdserverpb::{PutRequest, TxnResponse},
+    },
     cli::client::{Client, ClientError, ClientFlags, CommandError, leases, only_one, put_if},
-    input::{Id, parse_ttl},
-    proto::etcdserverpb::{PutRequest, TxnResponse},
     service::simple_txn::first_entry,
 };
 

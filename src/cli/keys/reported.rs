@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{cli::client::Change, proto::mvccpb::KeyValue};
+use crate::{base::proto::mvccpb::KeyValue, cli::client::Change};
 
 #[derive(Debug, Default)]
 pub(super) struct Reported {

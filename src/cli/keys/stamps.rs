@@ -10,9 +10,8 @@ use tokio::time::{self, Instant};
 
 use super::{target::Target, text::shown};
 use crate::{
+    base::{input::format_time, proto::backup::RevisionRecord},
     cli::client::{Client, ClientError, Lines, query_value},
-    input::format_time,
-    proto::backup::RevisionRecord,
 };
 
 /// Time after a failure in which no times are requested, so that a failing member does not delay every change.

@@ -5,7 +5,11 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 use bytes::Bytes;
 
 use super::text::shown;
-use crate::{cli::client::CommandError, mvcc::prefix_end, proto::etcdserverpb::RangeRequest, shell};
+use crate::{
+    base::{proto::etcdserverpb::RangeRequest, shell},
+    cli::client::CommandError,
+    store::mvcc::prefix_end,
+};
 
 /// A key, or a folder if the name ends in a slash. The empty name is the folder of all keys.
 #[derive(Clone, Debug)]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{stamps::kv_path, target::Target};
 use crate::{
     cli::client::{CommandError, query_value},
-    mvcc::Selection,
+    store::mvcc::Selection,
 };
 
 #[derive(Debug)]

@@ -14,8 +14,8 @@ use crate::{
         JsonObject,
         entry_json::{self, Values},
     },
+    base::proto::mvccpb::KeyValue,
     cli::output::{self, terminal, write},
-    proto::mvccpb::KeyValue,
 };
 
 /// Time after which a comparison of two values settles for more lines than necessary.

@@ -9,16 +9,18 @@ use serde_json::value::RawValue;
 use super::text::shown;
 use crate::{
     api::txn_result,
+    base::{
+        error::ApiError,
+        input::{
+            Id,
+            text::{self, TextError},
+        },
+        proto::etcdserverpb::{Compare, ResponseOp, TxnResponse},
+    },
     cli::{
         client::{Client, ClientError, ClientFlags, CommandError},
         output,
     },
-    error::ApiError,
-    input::{
-        Id,
-        text::{self, TextError},
-    },
-    proto::etcdserverpb::{Compare, ResponseOp, TxnResponse},
     service::simple_txn::{self, TxnError},
 };
 

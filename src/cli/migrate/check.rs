@@ -16,24 +16,27 @@ use super::{
 };
 use crate::{
     api::dialer,
-    auth::{
-        check_permission, check_role_name, check_user_name,
-        limits::{PERMISSIONS_PER_ROLE_MAX, RECORD_BYTES_MAX, ROLES_PER_USER_MAX, TOTAL_BYTES_MAX, counted_bytes},
+    base::{
+        config::QUOTA_DEFAULT_BYTES,
+        input::{format_bytes, parse_bytes},
+        proto::etcdserverpb::AlarmType,
+        sort,
     },
     cli::{
         client::ClientFlags,
         diagnostics::doctor::findings_text,
-        output,
-        output::{EXIT_FAILED, EXIT_USAGE},
+        output::{self, EXIT_FAILED, EXIT_USAGE},
     },
-    config::QUOTA_DEFAULT_BYTES,
+    cluster::node::quota::key_memory_bytes_max,
     features::follow::source::{Source, is_freeze},
-    input::{format_bytes, parse_bytes},
-    lease::LEASES_MAX,
-    member::quota::key_memory_bytes_max,
-    proto::etcdserverpb::AlarmType,
     service::ClusterFinding,
-    sort,
+    store::{
+        auth::{
+            check_permission, check_role_name, check_user_name,
+            limits::{PERMISSIONS_PER_ROLE_MAX, RECORD_BYTES_MAX, ROLES_PER_USER_MAX, TOTAL_BYTES_MAX, counted_bytes},
+        },
+        lease::LEASES_MAX,
+    },
 };
 
 /// Supported minor versions of etcd 3.

@@ -16,15 +16,13 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::{
+    base::input::format_age,
     cli::{
-        client,
-        client::{Client, ClientError, ClientFlags, CommandError},
+        client::{self, Client, ClientError, ClientFlags, CommandError},
         keys::confirm,
-        output,
-        output::{EXIT_USAGE, terminal::field},
+        output::{self, EXIT_USAGE, terminal::field},
     },
     features::follow::{MigrationState, MigrationStatus},
-    input::format_age,
 };
 
 /// Time to wait for `finish`, whose verification grows with the store. Keepalive probes detect a lost member earlier.

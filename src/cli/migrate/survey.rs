@@ -8,8 +8,8 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::{
+    base::proto::{authpb, etcdserverpb as pb},
     features::follow::source::{Session, Source, SourceError},
-    proto::{authpb, etcdserverpb as pb},
 };
 
 /// Number of keys from which the usual length of a name is estimated.

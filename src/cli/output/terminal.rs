@@ -8,7 +8,7 @@ use std::{
     io::{self, IsTerminal as _},
 };
 
-use crate::shell::is_unprintable;
+use crate::base::shell::is_unprintable;
 
 /// Returns bytes as text. Escapes bytes that are not UTF-8, and unprintable characters except newlines and tabs.
 pub(in crate::cli) fn lines(bytes: &[u8]) -> String {

@@ -16,7 +16,7 @@ use super::{
     child::{self, Child},
     signals::{ENDING, Signals},
 };
-use crate::{cli::output::WARNING_INTERVAL, task};
+use crate::{base::task, cli::output::WARNING_INTERVAL};
 
 /// A program that runs longer causes a warning.
 const LONG_RUN: Duration = Duration::from_secs(10);

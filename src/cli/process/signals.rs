@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::{child::EXIT_SIGNALED, table};
-use crate::task;
+use crate::base::task;
 
 /// Signals that ask this process to end.
 pub(super) const ENDING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];

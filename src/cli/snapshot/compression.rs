@@ -7,7 +7,7 @@ use std::{
 
 use flate2::{Compression, write::GzEncoder};
 
-use crate::disk::{File, Pacer};
+use crate::store::disk::{File, Pacer};
 
 /// A writer that fills a file from its beginning.
 pub(super) struct Appender<'a> {

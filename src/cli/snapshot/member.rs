@@ -8,12 +8,12 @@ use clap::{
 };
 
 use crate::{
-    mvcc::JumpPlan,
+    base::shell::{option, quote},
     server::{
         flags::{settings, urls},
         offline::{RestoreOptions, RestoreReport},
     },
-    shell::{option, quote},
+    store::mvcc::JumpPlan,
 };
 
 /// Flags for the new member. Those that etcdutl has too have the same names.

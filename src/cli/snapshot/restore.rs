@@ -7,9 +7,11 @@ use clap::Args;
 use super::member::{self, MemberFlags};
 use crate::{
     cli::output::{self, EXIT_FAILED, EXIT_USAGE, progress::Bar},
-    disk::{Disk, RealDisk},
-    mvcc::JumpPlan,
     server::offline::{RestoreOptions, RestoreReport, input_name, restore_file},
+    store::{
+        disk::{Disk, RealDisk},
+        mvcc::JumpPlan,
+    },
 };
 
 /// Flags of `revgate snapshot restore`. Those that etcdutl has too have the same names.

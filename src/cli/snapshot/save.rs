@@ -13,16 +13,18 @@ use thiserror::Error;
 
 use super::compression::Encoder;
 use crate::{
+    base::{
+        input::format_bytes,
+        proto::etcdserverpb::{SnapshotRequest, SnapshotResponse},
+        sha256::Sha256,
+        task::block_on,
+    },
     cli::{
         client::{Client, ClientError, ClientFlags, decode_line, encode},
         output::{self, EXIT_FAILED, progress::Bar},
     },
-    disk::{Disk, File, OpenMode, RealDisk, durable_rename},
-    input::format_bytes,
-    proto::etcdserverpb::{SnapshotRequest, SnapshotResponse},
     server::snapshot_hash::{HASH_BYTES, PAGE_MULTIPLE_BYTES},
-    sha256::Sha256,
-    task::block_on,
+    store::disk::{Disk, File, OpenMode, RealDisk, durable_rename},
 };
 
 /// Maximum length of a line in the stream, in bytes. etcd and revgate send 32 KiB of the file per line, as base64.

@@ -6,10 +6,10 @@ use clap::Args;
 use serde_json::json;
 
 use crate::{
+    base::input::format_bytes,
     cli::output::{self, EXIT_FAILED},
-    disk::{Disk, RealDisk},
-    input::format_bytes,
     server::offline::snapshot_status,
+    store::disk::{Disk, RealDisk},
 };
 
 /// Flags of `revgate snapshot status`.

@@ -20,7 +20,7 @@ use super::{
     origin::Origin,
     version::{Version, create_directory},
 };
-use crate::{cli::client::CommandError, sort};
+use crate::{base::sort, cli::client::CommandError};
 
 /// Link to the current version.
 const DATA: &str = "..data";

@@ -8,14 +8,14 @@ use tokio::time;
 
 use super::{files::Keys, origin::Origin};
 use crate::{
+    base::proto::etcdserverpb::RangeRequest,
     cli::{
         client::{
             Change, Changes, Client, ClientError, Update, WatchConnection, WatchError, despite_outage, watch_request,
         },
         keys::{Pages, Target},
     },
-    members::LINEAGE_HEADER,
-    proto::etcdserverpb::RangeRequest,
+    store::members::LINEAGE_HEADER,
 };
 
 /// The folder at one revision.

@@ -10,12 +10,12 @@ use url::Url;
 
 use super::receivers;
 use crate::{
+    base::input::parse_duration,
     cli::{
         client::CommandError,
         process::{child, runner::Runner, table},
     },
-    client::webhook::Webhook,
-    input::parse_duration,
+    net::webhook::Webhook,
 };
 
 /// Options that select the reload.

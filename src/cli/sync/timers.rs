@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{self, Instant};
 
 use super::{reload::ReloadError, staleness::Staleness};
-use crate::{cli::client::CommandError, client::Backoff};
+use crate::{cli::client::CommandError, net::Backoff};
 
 /// Minimum time between two versions of the files. A busy folder gets fewer versions than revisions.
 const WRITE_INTERVAL_MIN: Duration = Duration::from_millis(20);

@@ -11,13 +11,12 @@ use super::{
     text::{folder_of, name_cell, table, visible},
 };
 use crate::{
+    base::{input::format_bytes, proto::etcdserverpb::RangeRequest},
     cli::{
         client::{Client, ClientFlags, CommandError, query_value},
         keys::{Target, write_json},
         output::{percent, write},
     },
-    input::format_bytes,
-    proto::etcdserverpb::RangeRequest,
 };
 
 /// Width of the bar of the largest row, in characters.

@@ -13,14 +13,16 @@ use super::{
     text::{name_cell, visible},
 };
 use crate::{
+    base::{
+        input::{format_bytes, parse_bytes},
+        proto::etcdserverpb::RangeRequest,
+    },
     cli::{
         client::{Client, ClientError, ClientFlags, CommandError, only_one, query_value},
         keys::{Target, columns, write_json},
         output::{percent, write, write_error},
     },
-    input::{format_bytes, parse_bytes},
-    mvcc::prefix_end,
-    proto::etcdserverpb::RangeRequest,
+    store::mvcc::prefix_end,
 };
 
 const RATE_EXPECTED: &str = "expected writes per second such as 100, or bytes per second such as 1MiB";

@@ -18,15 +18,17 @@ use super::{
     writers::{self, WINDOW_SECS, WriterRates},
 };
 use crate::{
+    base::{
+        input::format_bytes,
+        kubernetes::{DecodeOptions, Decoded, decode, last_manager},
+        sort,
+    },
     cli::{
         client::{Client, ClientError, ClientFlags, CommandError},
         keys::{Target, write_json},
         output::{percent, redraw, warn, write},
     },
-    input::format_bytes,
-    kubernetes::{DecodeOptions, Decoded, decode, last_manager},
-    sort,
-    usage::{Scope, name_text},
+    store::usage::{Scope, name_text},
 };
 
 /// Time between two screens. The member samples the sizes at the same interval.

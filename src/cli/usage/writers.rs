@@ -7,9 +7,9 @@ use tokio::time::timeout;
 
 use super::member::name_bytes;
 use crate::{
+    base::sort,
     cli::client::{Client, ClientError, Lines, query_value},
-    sort,
-    usage::{Scope, name_text},
+    store::usage::{Scope, name_text},
 };
 
 /// Time that the rates cover, in seconds.

@@ -24,7 +24,10 @@ use super::{
     private_upload::{self, PrivateUpload},
     staged,
 };
-use crate::{client::with_causes, sort, task};
+use crate::{
+    base::{sort, task},
+    net::with_causes,
+};
 
 /// Slowest upload that stays within its time limit.
 const UPLOAD_BYTES_PER_SECOND_MIN: usize = 32 << 10;

@@ -8,9 +8,8 @@ use super::{
     target::{Cut, Target},
 };
 use crate::{
-    clock::DOUBT_MILLIS_MAX,
-    mvcc::{Position, Window},
-    sort,
+    base::{clock::DOUBT_MILLIS_MAX, sort},
+    store::mvcc::{Position, Window},
 };
 
 /// The objects that restore a target.

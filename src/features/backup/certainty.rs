@@ -6,9 +6,8 @@ use super::{
     target::{Cut, Target, shown},
 };
 use crate::{
-    clock::DOUBT_MILLIS_MAX,
-    input::format_time,
-    mvcc::{Doubt, Position, Window},
+    base::{clock::DOUBT_MILLIS_MAX, input::format_time},
+    store::mvcc::{Doubt, Position, Window},
 };
 
 impl Cut {

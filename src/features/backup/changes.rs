@@ -13,8 +13,8 @@ use super::{
     names::{Object, Timeline},
 };
 use crate::{
-    mvcc::table_of,
-    proto::backup::{BackupRecord, Content, RevisionRecord, TablesRecord},
+    base::proto::backup::{BackupRecord, Content, RevisionRecord, TablesRecord},
+    store::mvcc::table_of,
 };
 
 /// Maximum size of the records in one object, in bytes. A restore holds an object in memory.

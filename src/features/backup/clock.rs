@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::{clock::Reading, sync::Mutex};
+use crate::base::{clock::Reading, sync::Mutex};
 
 /// Dates have whole seconds, and storage servers are often synchronized less closely than members.
 const TOLERANCE_MILLIS: u64 = 4_000;

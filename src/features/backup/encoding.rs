@@ -12,7 +12,7 @@ use super::{
     keys::{Identities, Recipients},
     names::Object,
 };
-use crate::{proto::backup::StateDigest, sync::Mutex};
+use crate::base::{proto::backup::StateDigest, sync::Mutex};
 
 /// The fastest regular level, because members compress while they serve.
 const COMPRESSION_LEVEL: i32 = 1;

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf};
 
 use thiserror::Error;
 
-use crate::{bolt::BoltError, mvcc::MvccError};
+use crate::store::{bolt::BoltError, mvcc::MvccError};
 
 #[derive(Debug, Error)]
 pub(crate) enum BackupError {

@@ -15,12 +15,12 @@ use tokio::time::Instant;
 
 use super::clock::BucketClock;
 use crate::{
-    client::{
+    base::sync::Mutex,
+    features::Failure,
+    net::{
         tls::{Authorities, ClientTls},
         with_causes,
     },
-    features::Failure,
-    sync::Mutex,
 };
 
 /// Attempts after the first one, to bridge a short failure.

@@ -5,7 +5,7 @@ use std::{fmt, path::Path, sync::Arc};
 use age::{Encryptor, IdentityFile, pq, x25519};
 use zeroize::Zeroizing;
 
-use crate::{input::text, sort};
+use crate::base::{input::text, sort};
 
 const IDENTITY_FILE_BYTES_MAX: u64 = 1 << 20;
 

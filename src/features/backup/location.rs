@@ -5,7 +5,7 @@ use std::{fmt, fs::DirBuilder, os::unix::fs::DirBuilderExt as _, path::PathBuf, 
 use object_store::{local::LocalFileSystem, path::Path};
 
 use super::{bucket::Bucket, clock::BucketClock, http::Retries, s3};
-use crate::{client::with_causes, input::lowercase_scheme};
+use crate::{base::input::lowercase_scheme, net::with_causes};
 
 const URL_EXPECTED: &str = "expected s3://BUCKET/FOLDER or file:///DIRECTORY";
 

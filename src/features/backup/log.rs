@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use super::{BackupError, Catalog, Reader, Selection, Target, changes::Change, target::Cut};
 use crate::{
-    disk::{Disk, UnnamedFile},
-    mvcc::{self, Position},
-    proto::backup::RevisionRecord,
+    base::proto::backup::RevisionRecord,
+    store::{
+        disk::{Disk, UnnamedFile},
+        mvcc::{self, Position},
+    },
 };
 
 /// An item of the log of a backup.

@@ -12,7 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{names::Timeline, origin::Origin};
-use crate::mvcc::{Jump, Position, Spans};
+use crate::store::mvcc::{Jump, Position, Spans};
 
 pub(super) const MARKERS_FOLDER: &str = "markers";
 /// Longest time between two markers of a leader.

@@ -4,7 +4,7 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::mvcc::Position;
+use crate::store::mvcc::Position;
 
 /// Highest revision in a name. It leaves room to add to a revision.
 const NAMED_REVISION_MAX: i64 = i64::MAX - 1;

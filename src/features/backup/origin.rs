@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Timeline;
-use crate::{
+use crate::store::{
     bolt::{BoltError, Db, ReadTx},
     members::Lineage,
     mvcc::{Position, buckets},

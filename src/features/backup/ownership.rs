@@ -6,10 +6,10 @@ use super::{
     survey::{Survey, TIMELINES_MAX},
 };
 use crate::{
+    base::sort,
+    cluster::node::{Core, WorkKind},
     features::Failure,
-    member::{Core, WorkKind},
-    mvcc::{Past, Position, Store, buckets},
-    sort,
+    store::mvcc::{Past, Position, Store, buckets},
 };
 
 /// Number of recent log entries in the first search for the end of a timeline, and the factor for each further one.

@@ -8,7 +8,7 @@ use tokio::{
 };
 
 use super::{BackupError, Catalog, Kind, Object, Timeline, bucket::Bucket};
-use crate::sync::Mutex;
+use crate::base::sync::Mutex;
 
 /// Longest time that a report waits for the bucket.
 const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);

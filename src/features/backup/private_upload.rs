@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use object_store::{MultipartUpload, PutPayload, PutResult, UploadPart};
 use tokio::runtime::Handle;
 
-use crate::task;
+use crate::base::task;
 
 /// Bit of a directory whose files get its group, as on a volume with Kubernetes' `fsGroup`.
 const SET_GROUP: u32 = 0o2000;

@@ -23,7 +23,7 @@ use super::{
     names::{Object, Timeline},
     survey::Survey,
 };
-use crate::{
+use crate::base::{
     clock::{Clock, DOUBT_MILLIS_MAX, SystemClock},
     input::format_time,
     proto::backup::StateDigest,

@@ -23,11 +23,13 @@ use super::{
     target::{Cut, ExactState, Target, shown},
 };
 use crate::{
-    bolt::{self, Db},
-    disk::{Disk, OpenMode, UnsyncedDisk},
-    lease,
-    mvcc::{self, BucketWrite, Position},
-    proto::backup::StateDigest,
+    base::proto::backup::StateDigest,
+    store::{
+        bolt::{self, Db},
+        disk::{Disk, OpenMode, UnsyncedDisk},
+        lease,
+        mvcc::{self, BucketWrite, Position},
+    },
 };
 
 /// Address space for the file, in bytes.

@@ -8,8 +8,8 @@ use super::{
     target::{Cut, Target},
 };
 use crate::{
-    mvcc::{Position, Tables, buckets, row_digest, table_of},
-    proto::backup::{RevisionRecord, Row, StateDigest, TablesRecord},
+    base::proto::backup::{RevisionRecord, Row, StateDigest, TablesRecord},
+    store::mvcc::{Position, Tables, buckets, row_digest, table_of},
 };
 
 /// Number of revisions over which overlaps are compared.

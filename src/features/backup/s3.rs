@@ -20,8 +20,8 @@ use super::{
     http::{Connector, Retries},
 };
 use crate::{
-    client::{tls::pem, with_causes},
-    input::{lowercase_scheme, text},
+    base::input::{lowercase_scheme, text},
+    net::{tls::pem, with_causes},
 };
 
 const SETTINGS_FILE_BYTES_MAX: u64 = 4 << 20;

@@ -11,7 +11,7 @@ use super::{
     survey::Survey,
     target::{Cut, Target},
 };
-use crate::{input::format_time, shell::quote};
+use crate::base::{input::format_time, shell::quote};
 
 const MARKER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -290,7 +290,7 @@ mod tests {
             marker::{Marker, MarkerName},
             origin::Origin,
         },
-        mvcc::Position,
+        store::mvcc::Position,
     };
 
     const NOW: u64 = 1_000_000;

@@ -10,10 +10,10 @@ use super::{
     survey::Survey,
 };
 use crate::{
-    clock::TimeSource,
+    base::clock::TimeSource,
+    cluster::node::{Core, WorkKind},
     features::Failure,
-    member::{Core, WorkKind},
-    mvcc::{Past, Position, STEP_MILLIS_MAX},
+    store::mvcc::{Past, Position, STEP_MILLIS_MAX},
 };
 
 /// Time after the last change until the next marker. Later intervals double.

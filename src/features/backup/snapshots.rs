@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{Backup, Catalog, Timeline, Writer, retention::Expiry, status::Task};
-use crate::{client::Backoff, features::Failure, member::WorkKind, mvcc::Position};
+use crate::{cluster::node::WorkKind, features::Failure, net::Backoff, store::mvcc::Position};
 
 /// Longest time between two checks of the bucket.
 const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(600);

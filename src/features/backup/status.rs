@@ -13,13 +13,15 @@ use tokio::{
 
 use super::{Location, Timeline, marker::identity_of, presence::Presence, survey::Survey};
 use crate::{
+    base::{
+        input::format_age,
+        proto::{peerpb::member_report::Finding, profile::MemberCheck},
+        sort,
+        sync::Mutex,
+    },
+    cluster::node::Core,
     features::Health,
-    input::format_age,
-    member::Core,
-    mvcc::Position,
-    proto::{peerpb::member_report::Finding, profile::MemberCheck},
-    sort,
-    sync::Mutex,
+    store::mvcc::Position,
 };
 
 /// Lag from which on a backup without errors is reported.

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{Backup, BackupError, Timeline, bucket::Bucket, survey::Survey};
-use crate::{clock::Witness, input::format_time};
+use crate::base::{clock::Witness, input::format_time};
 
 const PROFILE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// An empty store counts as running while fewer markers than this have followed its last one.

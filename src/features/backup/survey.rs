@@ -9,7 +9,7 @@ use super::{
     names::Timeline,
     origin::Origin,
 };
-use crate::{shell::quote, sort};
+use crate::base::{shell::quote, sort};
 
 /// Number of markers of a timeline that are tried, if the newest ones are damaged.
 const TRIED_MARKERS_MAX: usize = 4;

@@ -4,8 +4,8 @@ use std::fmt;
 
 use super::Object;
 use crate::{
-    input::format_time,
-    mvcc::{Position, Window},
+    base::input::format_time,
+    store::mvcc::{Position, Window},
 };
 
 /// The state to restore.

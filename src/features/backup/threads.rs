@@ -9,7 +9,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use super::{Backup, Location, Recipients, Retries, Writer};
-use crate::{background, config::BackupConfig, features::Failure, task::block_on};
+use crate::{
+    base::{background, config::BackupConfig, task::block_on},
+    features::Failure,
+};
 
 /// The running threads. Dropping this ends them without waiting.
 #[derive(Debug, Default)]

@@ -8,9 +8,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Backup, OBJECT_BYTES_MAX, Timeline, Writer, ownership::Search, session::Session, status::Task};
 use crate::{
+    cluster::node::{Core, WorkKind},
     features::Failure,
-    member::{Core, WorkKind},
-    mvcc::{Batch, MvccError, Position},
+    store::mvcc::{Batch, MvccError, Position},
 };
 
 /// Time between two uploads. Each request costs money.

@@ -15,9 +15,11 @@ use super::{
     names::{Kind, Object, Timeline},
 };
 use crate::{
-    mvcc::{Batch, FileSnapshot, Position},
-    proto::backup::{Content, StateDigest, TablesRecord},
-    sha256::Sha256,
+    base::{
+        proto::backup::{Content, StateDigest, TablesRecord},
+        sha256::Sha256,
+    },
+    store::mvcc::{Batch, FileSnapshot, Position},
 };
 
 /// Size of a part of a snapshot, in bytes. S3 requires 5 MiB.

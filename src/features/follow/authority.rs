@@ -12,14 +12,18 @@ use super::{
     source::{Session, SourceError},
 };
 use crate::{
-    apply::{self, Applied, ReplicatedState, refused_while_following},
-    error::ApiError,
-    member::{Authority, Caller, Core, LiveLease, Pending, Raft, Ttls, UnaryResponse, WorkKind},
-    members::Following,
-    proto::{
-        etcdserverpb::{self as pb, AlarmType},
-        peerpb::LeaseResponse,
-        revgatepb::{command::Request, follow_request::Step},
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{self as pb, AlarmType},
+            peerpb::LeaseResponse,
+            revgatepb::{command::Request, follow_request::Step},
+        },
+    },
+    cluster::node::{Authority, Caller, Core, LiveLease, Pending, Raft, Ttls, UnaryResponse, WorkKind},
+    store::{
+        apply::{self, Applied, ReplicatedState, refused_while_following},
+        members::Following,
     },
 };
 

@@ -7,14 +7,14 @@ use tokio::time::timeout;
 
 use super::{Failure, Follower, STEP_BYTES, import::EarlyWatch, snapshot::Snapshot, source::Session};
 use crate::{
-    member::spawn_blocking,
-    mvcc::{KeyRange, KeysHash, MvccError},
-    proto::{
+    base::proto::{
         etcdserverpb::AlarmType,
         revgatepb::{
             CopyEnd, CopyStart, EqualHash, ImportedChange, ImportedChanges, ImportedUsers, follow_request::Step,
         },
     },
+    cluster::node::spawn_blocking,
+    store::mvcc::{KeyRange, KeysHash, MvccError},
 };
 
 impl Follower<'_> {

@@ -12,7 +12,7 @@ use super::{
     Failure, Follower,
     source::{Session, SourceError, freeze_alarm, is_freeze},
 };
-use crate::proto::etcdserverpb::{AlarmMember, AlarmType, alarm_request::AlarmAction};
+use crate::base::proto::etcdserverpb::{AlarmMember, AlarmType, alarm_request::AlarmAction};
 
 /// Interval at which a member checks the freeze after the takeover.
 const GUARD_INTERVAL: Duration = Duration::from_secs(3);

@@ -2,9 +2,11 @@
 
 use super::{Migration, MigrationState, MigrationStatus, migration::STALLED_TIME_MIN, source::is_freeze};
 use crate::{
+    base::{
+        input::format_age,
+        proto::{peerpb::member_report::Finding, profile::MemberCheck},
+    },
     features::Health,
-    input::format_age,
-    proto::{peerpb::member_report::Finding, profile::MemberCheck},
 };
 
 /// A copy that lacks at least this many revisions is reported. Linearizable reads and writes wait for them.

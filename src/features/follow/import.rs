@@ -11,7 +11,7 @@ use super::{
     proof::Depth,
     source::{Session, SourceError},
 };
-use crate::{
+use crate::base::{
     memory::IMPORT_BYTES_MAX,
     proto::{
         etcdserverpb::WatchResponse,

@@ -14,9 +14,9 @@ use super::{
     users::UserSync,
 };
 use crate::{
-    client::Backoff,
-    member::{Core, Mode, WorkKind},
-    proto::revgatepb::follow_request::Step,
+    base::proto::revgatepb::follow_request::Step,
+    cluster::node::{Core, Mode, WorkKind},
+    net::Backoff,
 };
 
 /// Interval at which the leader asks etcd for compactions.

@@ -7,12 +7,11 @@ use prost::Message as _;
 
 use super::{Failure, Follower, snapshot::Snapshot, source::Session};
 use crate::{
-    lease::PLACEHOLDER_TTL_SECS,
-    mvcc::buckets,
-    proto::{
+    base::proto::{
         leasepb::Lease,
         revgatepb::{ImportedLeases, follow_request::Step},
     },
+    store::{lease::PLACEHOLDER_TTL_SECS, mvcc::buckets},
 };
 
 /// Maximum number of leases in one step.

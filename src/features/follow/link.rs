@@ -14,10 +14,12 @@ use tokio::{
 
 use super::source::{Session, Source, SourceError, is_frozen_by_another};
 use crate::{
-    client::Dial,
-    config::{FollowConfig, Settings},
-    members::Members,
-    proto::etcdserverpb::AlarmMember,
+    base::{
+        config::{FollowConfig, Settings},
+        proto::etcdserverpb::AlarmMember,
+    },
+    net::Dial,
+    store::members::Members,
 };
 
 /// Interval at which a member asks etcd for its revision, even without reads.
@@ -54,17 +56,17 @@ pub(crate) struct Link {
     /// Path for a snapshot of etcd. Its lock admits one snapshot at a time.
     pub(super) snapshot_path: Mutex<PathBuf>,
     /// The last failure of the leader's tasks on this member.
-    pub(super) problem: crate::sync::Mutex<Option<String>>,
+    pub(super) problem: crate::base::sync::Mutex<Option<String>>,
     /// The last attempt to take over that this member has given up, with the reason.
-    pub(super) last_release: crate::sync::Mutex<Option<(u32, String)>>,
+    pub(super) last_release: crate::base::sync::Mutex<Option<(u32, String)>>,
     /// The alarms of etcd in its last list.
-    pub(super) alarms: crate::sync::Mutex<Vec<AlarmMember>>,
+    pub(super) alarms: crate::base::sync::Mutex<Vec<AlarmMember>>,
     /// Alarms of etcd that this member has disarmed during a thaw, and must raise again.
     pub(super) suspended_alarms: Mutex<Vec<AlarmMember>>,
     /// After the takeover, the evidence that etcd accepts writes again.
-    pub(super) ended_freeze: crate::sync::Mutex<Option<String>>,
+    pub(super) ended_freeze: crate::base::sync::Mutex<Option<String>>,
     /// The revision at which the copy is behind etcd, and the time since when.
-    behind: crate::sync::Mutex<Option<(i64, Instant)>>,
+    behind: crate::base::sync::Mutex<Option<(i64, Instant)>>,
     pub(super) probe_timeout: Duration,
     /// Signals each time that etcd refuses the credentials of this member.
     pub(super) denied: Notify,
@@ -84,13 +86,13 @@ impl Link {
             endpoints: config.endpoints.clone(),
             is_read_only: config.is_read_only,
             snapshot_path: Mutex::new(snapshot_path),
-            problem: crate::sync::Mutex::default(),
-            last_release: crate::sync::Mutex::default(),
+            problem: crate::base::sync::Mutex::default(),
+            last_release: crate::base::sync::Mutex::default(),
             probe_timeout: PROBE_ELECTION_TIMEOUTS * settings.election_timeout.max(Duration::from_secs(1)),
-            alarms: crate::sync::Mutex::default(),
+            alarms: crate::base::sync::Mutex::default(),
             suspended_alarms: Mutex::default(),
-            ended_freeze: crate::sync::Mutex::default(),
-            behind: crate::sync::Mutex::default(),
+            ended_freeze: crate::base::sync::Mutex::default(),
+            behind: crate::base::sync::Mutex::default(),
             denied: Notify::new(),
             state: watch::Sender::new(Err(Outage::from("connecting to etcd".to_owned()))),
             source_revision: AtomicI64::new(0),

@@ -10,10 +10,12 @@ use super::{
     source::{Session, is_freeze},
 };
 use crate::{
-    error::ApiError,
-    member::{Caller, Core, Mode, WorkKind, audit::AuditedChange},
-    members::Following,
-    proto::revgatepb::{Command, RequestHeader, follow_request::Step},
+    base::{
+        error::ApiError,
+        proto::revgatepb::{Command, RequestHeader, follow_request::Step},
+    },
+    cluster::node::{Caller, Core, Mode, WorkKind, audit::AuditedChange},
+    store::members::Following,
 };
 
 /// Time without an imported revision after which a copy that is behind reports a problem.

@@ -33,11 +33,12 @@ use self::{
 };
 use super::Failure;
 use crate::{
-    apply::ReplicatedState,
-    error::ApiError,
-    member::{Core, WorkKind},
-    members::Following,
-    proto::revgatepb::{Command, FollowRequest, command::Request, follow_request::Step},
+    base::{
+        error::ApiError,
+        proto::revgatepb::{Command, FollowRequest, command::Request, follow_request::Step},
+    },
+    cluster::node::{Core, WorkKind},
+    store::{apply::ReplicatedState, members::Following},
 };
 
 /// Pause before a failed step is tried again.

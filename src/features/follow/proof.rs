@@ -12,10 +12,12 @@ use super::{
     source::{Session, SourceError},
 };
 use crate::{
-    error::ApiError,
-    member::{WorkKind, spawn_blocking},
-    mvcc::{MvccError, Store, buckets},
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue, revgatepb::ImportedUsers},
+    base::{
+        error::ApiError,
+        proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue, revgatepb::ImportedUsers},
+    },
+    cluster::node::{WorkKind, spawn_blocking},
+    store::mvcc::{MvccError, Store, buckets},
 };
 
 /// Number of the last revisions, and of the last written keys, that a thorough proof compares.

@@ -19,18 +19,21 @@ use super::{
     source::Session,
 };
 use crate::{
-    auth::stored_users,
-    bolt,
-    bolt::Db,
-    disk::{RealDisk, UnsyncedDisk},
-    input::format_bytes,
-    member::spawn_blocking,
-    mvcc::{MvccError, SourceFile, buckets},
-    proto::{
-        etcdserverpb::{SnapshotRequest, SnapshotResponse},
-        revgatepb::ImportedUsers,
+    base::{
+        input::format_bytes,
+        proto::{
+            etcdserverpb::{SnapshotRequest, SnapshotResponse},
+            revgatepb::ImportedUsers,
+        },
+        sha256::Sha256,
     },
-    sha256::Sha256,
+    cluster::node::spawn_blocking,
+    store::{
+        auth::stored_users,
+        bolt::{self, Db},
+        disk::{RealDisk, UnsyncedDisk},
+        mvcc::{MvccError, SourceFile, buckets},
+    },
 };
 
 /// Time without data after which a download is given up.

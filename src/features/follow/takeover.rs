@@ -9,12 +9,12 @@ use tokio::time::{sleep, timeout};
 
 use super::{Failure, Follower, RETRY_PAUSE, users::UserSync};
 use crate::{
-    member::WorkKind,
-    members::Following,
-    proto::{
+    base::proto::{
         etcdserverpb::alarm_request::AlarmAction,
         revgatepb::{Takeover, follow_request::Step},
     },
+    cluster::node::WorkKind,
+    store::members::Following,
 };
 
 /// Time after which an attempt is given up. It is below the timeout of the writes that wait.

@@ -15,12 +15,14 @@ use tokio::{
 
 use super::{Failure, Follower, source::Session};
 use crate::{
-    client::Backoff,
-    proto::{
-        etcdserverpb::AuthStatusResponse,
-        revgatepb::{ImportedUsers, follow_request::Step},
+    base::{
+        proto::{
+            etcdserverpb::AuthStatusResponse,
+            revgatepb::{ImportedUsers, follow_request::Step},
+        },
+        sync::Mutex,
     },
-    sync::Mutex,
+    net::Backoff,
 };
 
 /// Interval at which the leader asks for the auth revision.

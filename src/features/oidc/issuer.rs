@@ -7,14 +7,12 @@ use serde_json::Value;
 use url::Url;
 
 use crate::{
-    auth::KeySet,
-    client::{
+    base::{config::OidcConfig, input::text, task::spawn_blocking},
+    net::{
         tls::{Authorities, ClientTls},
         with_causes,
     },
-    config::OidcConfig,
-    input::text,
-    task::spawn_blocking,
+    store::auth::KeySet,
 };
 
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;

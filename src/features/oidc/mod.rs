@@ -12,8 +12,8 @@ use tokio::{
 
 use super::Health;
 use crate::{
-    auth::{KeySet, oidc::OidcTokens},
-    proto::{peerpb::member_report::Finding, profile::MemberCheck},
+    base::proto::{peerpb::member_report::Finding, profile::MemberCheck},
+    store::auth::{KeySet, oidc::OidcTokens},
 };
 
 /// Time between two fetches. With [`FETCH_TIME_MAX`], it limits the life of a withdrawn key to 20 s.
@@ -144,7 +144,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::clock::SystemClock;
+    use crate::base::clock::SystemClock;
 
     #[tokio::test(start_paused = true)]
     async fn fetches_are_limited_in_rate_and_time() {

@@ -1,11 +1,11 @@
 //! The CORRUPT alarm, which members raise when they have proof that no majority agrees.
 
 use crate::{
-    member::Core,
-    proto::{
+    base::proto::{
         etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
         revgatepb::command::Request,
     },
+    cluster::node::Core,
 };
 
 /// Raises the alarm of this member, unless a learner can still complete a majority.

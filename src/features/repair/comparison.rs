@@ -3,10 +3,9 @@
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 
 use crate::{
-    apply::ReplicatedState,
-    member::{Core, WorkKind},
-    mvcc::LogPosition,
-    proto::peerpb::{StateResponse, control_request::Request, control_response::Response},
+    base::proto::peerpb::{StateResponse, control_request::Request, control_response::Response},
+    cluster::node::{Core, WorkKind},
+    store::{apply::ReplicatedState, mvcc::LogPosition},
 };
 
 /// The reply of a voter to a comparison.

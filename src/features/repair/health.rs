@@ -5,11 +5,13 @@ use prometheus::IntGauge;
 
 use super::{REPAIRS_MAX, Repair};
 use crate::{
+    base::{
+        input::format_age,
+        proto::{peerpb::member_report::Finding, profile::MemberCheck},
+    },
+    cluster::node::Mode,
     features::Health,
-    input::format_age,
-    member::Mode,
-    mvcc::DamageExtent,
-    proto::{peerpb::member_report::Finding, profile::MemberCheck},
+    store::mvcc::DamageExtent,
 };
 
 const COPY_KEYS: &str = "do not write and do not restart, because the member would not start again: copy the keys that \

@@ -29,9 +29,11 @@ pub(crate) use self::{
     scrubber::Scrubber,
 };
 use crate::{
-    member::{Core, spawn_blocking},
-    proto::{etcdserverpb::AlarmType, peerpb::PastResponse},
-    sync::Mutex,
+    base::{
+        proto::{etcdserverpb::AlarmType, peerpb::PastResponse},
+        sync::Mutex,
+    },
+    cluster::node::{Core, spawn_blocking},
 };
 
 /// Number of repairs in a row after which a member gives up on its disk.

@@ -10,14 +10,17 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use crate::{
-    consensus::{PeerCall, contradicts},
-    input::format_time,
-    member::Core,
-    members::Lineage,
-    mvcc::{KeyRange, LogPosition},
-    proto::{
-        peerpb::Position,
-        peerpb::{EntrySample, LastChanges, PastRequest, PastResponse},
+    base::{
+        input::format_time,
+        proto::peerpb::{EntrySample, LastChanges, PastRequest, PastResponse, Position},
+    },
+    cluster::{
+        consensus::{PeerCall, contradicts},
+        node::Core,
+    },
+    store::{
+        members::Lineage,
+        mvcc::{KeyRange, LogPosition},
     },
 };
 
@@ -60,7 +63,7 @@ pub(crate) fn describe_contents(keys: u64, revision: i64, changed_millis: Option
 
 /// Returns the commands with which an operator decides about a member that has another past than the majority.
 pub(crate) fn describe_choices(name: &str) -> String {
-    let member = crate::shell::operands(&[name.as_bytes()]).unwrap_or_else(|| " ID".into());
+    let member = crate::base::shell::operands(&[name.as_bytes()]).unwrap_or_else(|| " ID".into());
     format!(
         "If a volume is missing, mount it. To keep the data of the majority, run `revgate member del{member}` there, and \
          restart {name} with --rejoin. To keep the data of {name}, stop all members, move the data dirs of the others \

@@ -7,9 +7,8 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::PathBuf, time::Duration};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    member::{Core, WorkKind},
-    mvcc::FileCheck,
-    wal::EntryReader,
+    cluster::node::{Core, WorkKind},
+    store::{mvcc::FileCheck, wal::EntryReader},
 };
 
 /// Time for which a file may be missing or unreadable before it counts as damaged.

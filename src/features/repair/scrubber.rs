@@ -7,11 +7,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::Repair;
 use crate::{
-    apply::ReplicatedState,
-    client::Backoff,
-    member::{Core, Mode, WorkKind},
-    mvcc::{FileCheck, FileScrub, MvccError, Store},
-    wal::WalError,
+    cluster::node::{Core, Mode, WorkKind},
+    net::Backoff,
+    store::{
+        apply::ReplicatedState,
+        mvcc::{FileCheck, FileScrub, MvccError, Store},
+        wal::WalError,
+    },
 };
 
 /// Time from the start of a member to its first scrub. A start with a saved index has not verified the records.

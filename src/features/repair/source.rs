@@ -3,8 +3,8 @@
 use futures_util::future::join_all;
 
 use crate::{
-    member::Core,
-    proto::peerpb::{Empty, control_request::Request, control_response::Response},
+    base::proto::peerpb::{Empty, control_request::Request, control_response::Response},
+    cluster::node::Core,
 };
 
 /// Returns the size of the leader's data file, or the reason why the others cannot replace this member now.

@@ -7,7 +7,10 @@ use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
-use crate::{member::history_advice::HISTORY_REMEDY, mvcc::Footprint, usage::Usage};
+use crate::{
+    cluster::node::history_advice::HISTORY_REMEDY,
+    store::{mvcc::Footprint, usage::Usage},
+};
 
 /// Time over which growth is measured.
 const WINDOW: Duration = Duration::from_secs(60);

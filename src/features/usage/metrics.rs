@@ -3,7 +3,7 @@
 use prometheus::{Encoder as _, GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
 
 use super::monitor::{Sizes, UsageReport};
-use crate::usage::{Usage, name_text};
+use crate::store::usage::{Usage, name_text};
 
 /// Label of all prefixes without a series of their own.
 const OTHER: &str = "(other)";

@@ -16,13 +16,17 @@ pub(crate) use self::{
     retention::Retention,
 };
 use crate::{
-    auth::KeyPermissions,
-    error::ApiError,
-    member::{Caller, Core, UnaryResponse, WorkKind, audit::AuditedChange},
-    mvcc::{KeyRange, prefix_end},
-    proto::revgatepb::{QuotaSetRequest, command::Request},
-    sort,
-    usage::{Quota, Scope, Usage},
+    base::{
+        error::ApiError,
+        proto::revgatepb::{QuotaSetRequest, command::Request},
+        sort,
+    },
+    cluster::node::{Caller, Core, UnaryResponse, WorkKind, audit::AuditedChange},
+    store::{
+        auth::KeyPermissions,
+        mvcc::{KeyRange, prefix_end},
+        usage::{Quota, Scope, Usage},
+    },
 };
 
 /// Maximum number of its own folders for which a tenant sees a quota.

@@ -15,14 +15,18 @@ use super::{
     scan::{self, Largest, SCOPES_MAX, for_any_key},
 };
 use crate::{
+    base::{
+        input::{format_age, format_bytes},
+        proto::{etcdserverpb::AlarmType, peerpb::member_report::Finding, profile::MemberCheck},
+        sort,
+        sync::Mutex,
+    },
+    cluster::node::{Core, WorkKind, space_rule::Limit},
     features::Health,
-    input::{format_age, format_bytes},
-    member::{Core, WorkKind, space_rule::Limit},
-    mvcc::Store,
-    proto::{etcdserverpb::AlarmType, peerpb::member_report::Finding, profile::MemberCheck},
-    sort,
-    sync::Mutex,
-    usage::{Activity, PREFIX_BYTES_MAX, Scope, Usage},
+    store::{
+        mvcc::Store,
+        usage::{Activity, PREFIX_BYTES_MAX, Scope, Usage},
+    },
 };
 
 /// Time between two samples.
@@ -154,7 +158,7 @@ impl Monitor {
         let Sizes { sample, forecast, is_disk_first, .. } = &*self.sizes.lock();
         let ((group, rate), secs) = forecast.growing.as_ref().zip(forecast.full_in_secs)?;
         let horizon_secs = FULL_WARNING_SECS.min(forecast.growing_for.as_secs() * EXTRAPOLATION_MAX);
-        let name = crate::usage::name_text(group);
+        let name = crate::store::usage::name_text(group);
         let subject = if name.is_empty() { "The keys in no folder grow".into() } else { format!("'{name}' grows") };
         let limit = match (forecast.is_memory_first, is_disk_first) {
             (true, _) => "the memory for keys",

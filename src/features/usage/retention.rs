@@ -5,12 +5,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::{
-    config::AutoCompaction,
-    input::format_age,
-    member::{Core, space_rule::Limit},
-    mvcc::RevisionAt,
-    proto::peerpb::member_report::Finding,
-    sync::Mutex,
+    base::{config::AutoCompaction, input::format_age, proto::peerpb::member_report::Finding, sync::Mutex},
+    cluster::node::{Core, space_rule::Limit},
+    store::mvcc::RevisionAt,
 };
 
 pub(super) const RETENTION_CODE: &str = "retention_cut";

@@ -6,10 +6,12 @@ use bytes::Bytes;
 use tokio::{task::yield_now, time::sleep};
 
 use crate::{
-    apply::ReplicatedState,
-    mvcc::{ScopeOf, Store, UsageView},
-    sort,
-    usage::{PREFIX_BYTES_MAX, Quota, Scope, Usage},
+    base::sort,
+    store::{
+        apply::ReplicatedState,
+        mvcc::{ScopeOf, Store, UsageView},
+        usage::{PREFIX_BYTES_MAX, Quota, Scope, Usage},
+    },
 };
 
 /// Maximum number of scopes in one scan.

@@ -1,6 +1,6 @@
 //! Errors of the embedded client.
 
-use crate::error::{ApiError, Code};
+use crate::base::error::{ApiError, Code};
 
 /// A failed call. Nothing was written, unless the kind is [`ErrorKind::OutcomeUnknown`].
 #[derive(Clone, Debug, thiserror::Error)]

@@ -4,8 +4,7 @@ use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
 use crate::{
-    error::ApiError,
-    proto::etcdserverpb::AuthenticateRequest,
+    base::{error::ApiError, proto::etcdserverpb::AuthenticateRequest},
     service::{Caller, Services},
 };
 

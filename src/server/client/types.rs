@@ -3,13 +3,13 @@
 use bytes::Bytes;
 
 use crate::{
-    mvcc::{KeyValueRef, prefix_end},
-    proto::etcdserverpb::{
+    base::proto::etcdserverpb::{
         Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest,
         compare::{CompareResult, CompareTarget, TargetUnion},
         request_op::Request,
     },
     service::simple_txn::operation,
+    store::mvcc::{KeyValueRef, prefix_end},
 };
 
 /// The smallest key. As the end of a range, it stands for "no end".

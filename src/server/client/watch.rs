@@ -15,10 +15,12 @@ use super::{
     types::{Entry, Keys},
 };
 use crate::{
-    error::ApiError,
-    mvcc::{KeyChange, KeyRange},
+    base::error::ApiError,
     service::{Caller, Services, WatchRefusal, WatchSession},
-    watch::{CreateError, Delivery, WatchSpec},
+    store::{
+        mvcc::{KeyChange, KeyRange},
+        watch::{CreateError, Delivery, WatchSpec},
+    },
 };
 
 /// A change of one key.

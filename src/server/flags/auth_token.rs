@@ -2,8 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use crate::config::{AuthTokens, JwtConfig};
-use crate::input::parse_duration;
+use crate::base::config::{AuthTokens, JwtConfig};
+use crate::base::input::parse_duration;
 
 /// Default lifetime of a signed token.
 const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{ArgAction, Args};
 
 use super::flag_values::duration;
-use crate::input::parse_bool;
+use crate::base::input::parse_bool;
 
 /// Flags of the continuous backup.
 #[derive(Args, Clone, Debug)]

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::{Args as _, Command, FromArgMatches as _};
 
 use super::{serve::ServeFlags, sources};
-use crate::config::{InvalidFlags, Settings};
+use crate::base::config::{InvalidFlags, Settings};
 
 impl InvalidFlags {
     fn new(error: impl ToString) -> InvalidFlags {

@@ -8,7 +8,7 @@ mod table;
 mod tests;
 
 use self::table::{ALWAYS_COMPARED, FEATURE_GATES, FLAGS};
-use crate::input::parse_bool;
+use crate::base::input::parse_bool;
 
 /// Prefix that many flags had before etcd 3.6.
 pub(super) const EXPERIMENTAL: &str = "experimental-";

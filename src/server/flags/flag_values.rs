@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::input::{is_plain_number, parse_duration, parse_duration_in};
+use crate::base::input::{is_plain_number, parse_duration, parse_duration_in};
 
 /// Smallest plain number that is refused as a number of seconds. It equals 11 days, but 1 ms in etcd's nanoseconds.
 const PLAIN_SECONDS_REFUSED: Duration = Duration::from_secs(1_000_000);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args};
 
-use crate::input::parse_bool;
+use crate::base::input::parse_bool;
 
 /// Text that `config print` shows instead of a password.
 pub(super) const HIDDEN_PASSWORD: &str = "(hidden)";

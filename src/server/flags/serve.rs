@@ -11,7 +11,7 @@ use super::{
     oidc::OidcFlags,
     tls::{PeerTlsFlags, TlsFlags},
 };
-use crate::{
+use crate::base::{
     config::AUTH_TOKEN_TTL_DEFAULT,
     input::{parse_bool, parse_bytes},
 };
@@ -225,7 +225,7 @@ pub(crate) struct ServeFlags<const LAZY: bool = true> {
 
     // Limits.
     /// Maximum number of client connections. Without this flag, they must also fit into the memory limit.
-    #[arg(long, value_name = "CONNECTIONS", default_value_t = crate::config::CONNECTIONS_MAX_DEFAULT)]
+    #[arg(long, value_name = "CONNECTIONS", default_value_t = crate::base::config::CONNECTIONS_MAX_DEFAULT)]
     pub(crate) max_connections: usize,
 
     /// Maximum number of open requests on one HTTP/2 connection. 0 means 2000, and numbers above 8000 mean 8000.

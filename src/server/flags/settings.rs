@@ -14,7 +14,7 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use thiserror::Error;
 
-use crate::config::{
+use crate::base::config::{
     AUTH_TOKEN_TTL_DEFAULT, AutoCompaction, IntegrityConfig, ListenAddress, ListenUrl, QUOTA_DEFAULT_BYTES,
     RootPassword, Settings, SlowRequestLog,
 };
@@ -29,9 +29,9 @@ use super::{
     urls,
 };
 use crate::{
-    auth::PASSWORD_BYTES_MAX,
-    input::{parse_duration_in, text::without_line_break},
+    base::input::{parse_duration_in, text::without_line_break},
     server::has_data,
+    store::auth::PASSWORD_BYTES_MAX,
 };
 
 const ELECTION_HEARTBEATS_MIN: u64 = 5;

@@ -38,7 +38,7 @@ use super::{
     settings::{self, FlagError},
 };
 use crate::{
-    config::{Settings, TracingConfig},
+    base::config::{Settings, TracingConfig},
     server::has_data,
 };
 

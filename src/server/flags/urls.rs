@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::flag_values::items;
-use crate::{
+use crate::base::{
     config::{InitialCluster, ListenAddress, ListenUrl, VOTERS_MAX},
     input::lowercase_scheme,
     sort,

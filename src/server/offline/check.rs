@@ -3,7 +3,7 @@
 use std::{fmt, path::Path, sync::Arc};
 
 use super::{error::OfflineError, input_file::InputFile};
-use crate::{
+use crate::store::{
     apply::Alarms,
     auth,
     bolt::{CheckedPair, Damage, DamagedRange},

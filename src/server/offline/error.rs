@@ -4,7 +4,10 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use thiserror::Error;
 
-use crate::{bolt::BoltError, features::backup::BackupError, mvcc::MvccError, wal::WalError};
+use crate::{
+    features::backup::BackupError,
+    store::{bolt::BoltError, mvcc::MvccError, wal::WalError},
+};
 
 /// Advice for a data file of etcd that may lack writes.
 const ETCD_ADVICE: &str = "start etcd with its files, and restore a snapshot of it (revgate snapshot save), or stop it \

@@ -7,18 +7,20 @@ use std::path::{Path, PathBuf};
 
 use super::{error::OfflineError, input_file::InputFile};
 use crate::{
-    consensus::has_commands,
-    disk::Disk,
-    mvcc,
+    cluster::consensus::has_commands,
     server::{
         identity,
         layout::{self, DB_FILE, WAL_DIR},
         ownership,
         wal_link::Link,
     },
-    wal::{
-        Wal,
-        etcd_log::{self, Comparison},
+    store::{
+        disk::Disk,
+        mvcc,
+        wal::{
+            Wal,
+            etcd_log::{self, Comparison},
+        },
     },
 };
 

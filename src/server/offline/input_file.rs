@@ -10,10 +10,12 @@ use super::{
     unpack::{Unpacked, input_name, unpack},
 };
 use crate::{
-    bolt::{Db, ReadTx},
-    disk::{Disk, File, OpenMode},
-    mvcc::{self, FileStatus},
     server::snapshot_hash::{self, Hashes, PAGE_MULTIPLE_BYTES},
+    store::{
+        bolt::{Db, ReadTx},
+        disk::{Disk, File, OpenMode},
+        mvcc::{self, FileStatus},
+    },
 };
 
 /// Size of a read, in bytes.

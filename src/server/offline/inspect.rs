@@ -7,14 +7,16 @@ use std::{
 
 use super::{error::OfflineError, input_file::InputFile};
 use crate::{
-    bolt::PageUse,
-    disk::Disk,
-    mvcc::{KeyUsage, SpaceUsage, buckets, stored_position},
     server::{
         layout::{MEMBER_DIR, WAL_DIR},
         wal_link::Link,
     },
-    wal::{Wal, etcd_log},
+    store::{
+        bolt::PageUse,
+        disk::Disk,
+        mvcc::{KeyUsage, SpaceUsage, buckets, stored_position},
+        wal::{Wal, etcd_log},
+    },
 };
 
 /// Space usage of a file.

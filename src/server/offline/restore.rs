@@ -17,24 +17,26 @@ use super::{
     unpack::input_name,
 };
 use crate::{
-    auth::{AuthStore, SimpleTokens, Tokens},
-    bolt,
-    bolt::Db,
-    clock::{Clock, SystemClock},
-    config::{AUTH_TOKEN_TTL_DEFAULT, InitialCluster},
-    disk::{Disk, OpenMode, create_store_dir},
+    base::{
+        clock::{Clock, SystemClock},
+        config::{AUTH_TOKEN_TTL_DEFAULT, InitialCluster},
+        metrics::Metrics,
+    },
     features::backup::{Origin, Progress},
-    lease::Lessor,
-    metrics::Metrics,
-    mvcc,
-    mvcc::{JumpPlan, RevisionBump, StoreOptions, buckets},
     server::{
         engine::MAP_BYTES_MIN,
         error::MemberError,
-        identity, layout,
-        layout::{MEMBER_DIR, UNFINISHED_MEMBER_DIR},
+        identity,
+        layout::{self, MEMBER_DIR, UNFINISHED_MEMBER_DIR},
         start_check,
         stored_state::StoredState,
+    },
+    store::{
+        auth::{AuthStore, SimpleTokens, Tokens},
+        bolt::{self, Db},
+        disk::{Disk, OpenMode, create_store_dir},
+        lease::Lessor,
+        mvcc::{self, JumpPlan, RevisionBump, StoreOptions, buckets},
     },
 };
 

@@ -7,16 +7,17 @@ use super::{
     restore::{RestoreOptions, RestoreReport, build, check_start, check_targets},
 };
 use crate::{
-    bolt::{self, Db},
-    disk::{Disk, RealDisk, UnnamedFile, UnsyncedDisk, create_store_dir},
+    base::proto::mvccpb::KeyValue,
     features::backup::{BackupError, Progress, Reader, Rebuilt, Selection},
-    mvcc,
-    mvcc::{JumpPlan, KeyRange},
-    proto::mvccpb::KeyValue,
     server::{
         engine::MAP_BYTES_MIN,
         identity::new_cluster,
         layout::{DB_FILE, SNAP_DIR, UNFINISHED_MEMBER_DIR},
+    },
+    store::{
+        bolt::{self, Db},
+        disk::{Disk, RealDisk, UnnamedFile, UnsyncedDisk, create_store_dir},
+        mvcc::{self, JumpPlan, KeyRange},
     },
 };
 

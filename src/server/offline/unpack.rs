@@ -13,7 +13,7 @@ use std::{
 use flate2::read::MultiGzDecoder;
 
 use super::error::OfflineError;
-use crate::disk::{Disk, File, OpenMode};
+use crate::store::disk::{Disk, File, OpenMode};
 
 /// Path that stands for standard input.
 const STANDARD_INPUT: &str = "-";

@@ -10,13 +10,12 @@ use std::{
 
 use super::volumes::{free_bytes, used_bytes};
 use crate::{
-    config::Settings,
-    disk::{Disk, OpenMode, create_dir_durably},
+    base::{config::Settings, sort},
     server::{
         layout::{self, DAMAGE_FILE, DISPENSABLE_FILE, MEMBER_DIR, REMOVED_MEMBER_PREFIX, SNAP_DIR, WAL_DIR},
         wal_link::{self, Link},
     },
-    sort,
+    store::disk::{Disk, OpenMode, create_dir_durably},
 };
 
 /// Number of damaged copies that a member keeps. More could fill its disk.

@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{kept, record::Record, site::Site};
 use crate::{
-    config::{FirstStart, Settings},
-    disk::create_store_dir,
+    base::config::{FirstStart, Settings},
     server::{
         data_dir,
         error::MemberError,
         layout::{DAMAGE_FILE, MEMBER_DIR, REPAIR_FILE},
         roster::{Roster, read_json, write_json},
     },
+    store::disk::create_store_dir,
 };
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -9,12 +9,12 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    disk::Disk,
     features::repair::REPAIRS_MAX,
     server::{
         layout::{MEMBER_DIR, REPAIRS_FILE},
         roster::{read_json, write_json},
     },
+    store::disk::Disk,
 };
 
 /// Time after which a repair no longer counts, unless the member has given up.

@@ -11,16 +11,18 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{plan, site::Site, stored};
 use crate::{
     api::PeerServer,
-    consensus::read_membership_refusal,
-    error::ApiError,
-    features::repair::{Past, describe_choices},
-    members::{Member, Members},
-    metrics::Metrics,
-    proto::{
-        peerpb::{self as pb, control_request::Request, control_response::Response},
-        profile::{Profile, WAITING_MODE},
+    base::{
+        error::ApiError,
+        metrics::Metrics,
+        proto::{
+            peerpb::{self as pb, control_request::Request, control_response::Response},
+            profile::{Profile, WAITING_MODE},
+        },
     },
+    cluster::consensus::read_membership_refusal,
+    features::repair::{Past, describe_choices},
     server::{data_dir, error::MemberError, roster::Roster, tls},
+    store::members::{Member, Members},
 };
 
 /// Interval between log messages while no repair is possible.
@@ -250,7 +252,7 @@ impl Closed {
         let (what, advice) = (self.damage.clone(), format!("the repair waits: {obstacle}"));
         let report = pb::MemberReport {
             name: site.config.name.clone(),
-            version: crate::version::WITH_BUILD.into(),
+            version: crate::base::version::WITH_BUILD.into(),
             damage: Some(pb::member_report::Damage { what, advice, is_quarantined: true, ..Default::default() }),
             has_backup: site.config.backup.is_some(),
             ..Default::default()

@@ -10,18 +10,18 @@ use tokio::time::Instant;
 
 use super::{kept, record::Record, volumes};
 use crate::{
-    config::Settings,
-    disk::Disk,
+    base::{config::Settings, input::format_bytes, sync::Mutex},
     features::repair::{Past, REPAIRS_MAX, RepairSite},
-    input::format_bytes,
-    mvcc::LogPosition,
     server::{
         host::Host,
         layout::{DB_FILE, DIVERGENCE_FILE, MEMBER_DIR, SNAP_DIR, WAL_DIR},
         roster::{read_json, write_json},
     },
-    sync::Mutex,
-    wal::{EntryReader, Wal},
+    store::{
+        disk::Disk,
+        mvcc::LogPosition,
+        wal::{EntryReader, Wal},
+    },
 };
 
 /// Space for the empty data file and the small files of a new member, in bytes.

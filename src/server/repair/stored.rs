@@ -5,14 +5,16 @@ use std::{fs, path::PathBuf, time::UNIX_EPOCH};
 
 use super::{kept, site::Site};
 use crate::{
-    bolt::{Db, ReadTx},
-    consensus::Identity,
+    base::proto::peerpb::LastChanges,
+    cluster::consensus::Identity,
     features::repair::{Past, describe_contents},
-    members::Lineage,
-    mvcc::{self, LogPosition},
-    proto::peerpb::LastChanges,
     server::layout::{DB_FILE, MEMBER_DIR, WAL_DIR},
-    wal::Wal,
+    store::{
+        bolt::{Db, ReadTx},
+        members::Lineage,
+        mvcc::{self, LogPosition},
+        wal::Wal,
+    },
 };
 
 fn db_path(site: &Site) -> PathBuf {

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::disk::free_bytes_of;
+use crate::store::disk::free_bytes_of;
 
 /// Returns the path itself, or else its nearest ancestor that exists.
 pub(super) fn existing(path: &Path) -> PathBuf {

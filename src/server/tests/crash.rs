@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 
 use super::{life::call, *};
-use crate::disk::sim::{CrashState, ExpectedSteps, SimDisk, Workload, crash_states};
+use crate::store::disk::sim::{CrashState, ExpectedSteps, SimDisk, Workload, crash_states};
 
 /// Number of puts in one run of the workload.
 const STEPS: usize = 3;

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs, path::PathBuf};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use crate::{mvcc::buckets, server::offline::RestoreOptions};
+use crate::{server::offline::RestoreOptions, store::mvcc::buckets};
 
 /// Requests in etcd's log: a put, a request that lists the alarms, and one that publishes a member's name.
 const PUT: &[u8] = &[0x22, 3, 0x0a, 1, b'k'];
@@ -102,7 +102,7 @@ fn restore_options(file: &Path, data_dir: &Path) -> RestoreOptions {
         name: "default".into(),
         members: config(data_dir).initial_cluster,
         cluster_token: "etcd-cluster".into(),
-        jump: crate::mvcc::JumpPlan::Keep,
+        jump: crate::store::mvcc::JumpPlan::Keep,
         skip_hash_check: false,
         skip_log_check: false,
     }

@@ -1,7 +1,7 @@
 //! Tests of the data dir, the member's identity and the listeners.
 
 use super::*;
-use crate::{members::Members, mvcc::buckets};
+use crate::store::{members::Members, mvcc::buckets};
 
 fn open(path: &Path) -> Result<DataDir, MemberError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -93,7 +93,7 @@ fn keeps_the_member_of_a_file_written_by_etcd() {
 
     add(0x77);
     let members = load_or_create().expect("one member");
-    assert_eq!((members.local_id(), members.cluster_id()), (0x77, crate::members::cluster_id(&[0x77])));
+    assert_eq!((members.local_id(), members.cluster_id()), (0x77, crate::store::members::cluster_id(&[0x77])));
 
     add(0x78);
     assert!(matches!(load_or_create(), Err(MemberError::SeveralMembers { count: 2 })));

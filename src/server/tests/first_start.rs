@@ -4,7 +4,7 @@
 use std::fs;
 
 use super::*;
-use crate::{space::SpaceAccount, wal::Wanted};
+use crate::store::{space::SpaceAccount, wal::Wanted};
 
 fn settings(dir: &Path, wal_dir: Option<&str>, errors: &[&str]) -> Settings {
     let mut settings = Settings::from(config(&dir.join("data")));
@@ -36,7 +36,8 @@ async fn errors_of_the_first_start_stop_only_a_member_without_data() {
         state.store.close().unwrap();
         drop((data_dir, state));
         assert!(run(invalid.clone()).await.unwrap_err().ends_with("--b: y"));
-        let options = crate::wal::Options { segment_bytes: 1 << 20, queue_bytes_max: 1 << 20, purged_segments_kept: 1 };
+        let options =
+            crate::store::wal::Options { segment_bytes: 1 << 20, queue_bytes_max: 1 << 20, purged_segments_kept: 1 };
         Wal::open(
             disk,
             &log_dir,

@@ -20,7 +20,7 @@ use proptest::{
 use super::{Server, config, temp_dir};
 use crate::{
     api::{front_end_panics, fuzz},
-    kubernetes::fuzz::kubernetes_object,
+    base::kubernetes::fuzz::kubernetes_object,
 };
 
 /// Texts at which parsers change their state, or reach a limit.

@@ -10,8 +10,8 @@ use tokio::{
 
 use super::*;
 use crate::{
-    disk::sim::{Call, EIO, Failure, Fault, SimDisk},
     service::SERVER_VERSION,
+    store::disk::sim::{Call, EIO, Failure, Fault, SimDisk},
 };
 
 async fn start(data_dir: &Path) -> Server {
@@ -251,7 +251,7 @@ async fn errors_of_a_damaged_log_contain_the_restore_command() {
         name: "default".into(),
         members: [("default".into(), vec!["http://localhost:2380".into()])].into(),
         cluster_token: "etcd-cluster".into(),
-        jump: crate::mvcc::JumpPlan::Keep,
+        jump: crate::store::mvcc::JumpPlan::Keep,
         skip_hash_check: false,
         wal_dir: None,
         source_wal_dir: None,

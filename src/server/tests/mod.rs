@@ -13,14 +13,16 @@ use std::path::Path;
 
 use super::{data_dir::DataDir, engine::open_files, *};
 use crate::{
-    bolt::{self, Db},
-    config::{ListenAddress, ListenUrl},
-    consensus::Identity,
-    wal::Wal,
+    base::config::{ListenAddress, ListenUrl},
+    cluster::consensus::Identity,
+    store::{
+        bolt::{self, Db},
+        wal::Wal,
+    },
 };
 
 fn config(data_dir: &Path) -> Settings {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     Settings {
         data_dir: data_dir.to_owned(),
         listen_client_urls: vec![ListenUrl {
@@ -37,7 +39,7 @@ fn config(data_dir: &Path) -> Settings {
         compaction_sleep_interval: Duration::from_millis(10),
         warning_apply_duration: Duration::from_millis(100),
         drain_timeout: Duration::from_secs(5),
-        ..crate::apply::fixture::config(1 << 30)
+        ..crate::store::apply::fixture::config(1 << 30)
     }
 }
 

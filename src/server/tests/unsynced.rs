@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{life::call, *};
-use crate::disk::sim::{Call, SimDisk};
+use crate::store::disk::sim::{Call, SimDisk};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_skips_all_syncs_only_on_request() {

@@ -9,19 +9,23 @@ use serde::Deserialize;
 
 use super::AuthService;
 use crate::{
-    auth::{
-        AuthStore, ROOT,
-        oidc::{BINDING_PREFIX, service_account_subject},
+    base::{
+        error::ApiError,
+        proto::{
+            authpb::{Permission, UserAddOptions, permission::Type},
+            etcdserverpb as pb,
+            revgatepb::command::Request,
+        },
+        sort,
     },
-    error::ApiError,
-    member::{Caller, WorkKind},
-    mvcc::prefix_end,
-    proto::{
-        authpb::{Permission, UserAddOptions, permission::Type},
-        etcdserverpb as pb,
-        revgatepb::command::Request,
+    cluster::node::{Caller, WorkKind},
+    store::{
+        auth::{
+            AuthStore, ROOT,
+            oidc::{BINDING_PREFIX, service_account_subject},
+        },
+        mvcc::prefix_end,
     },
-    sort,
 };
 
 const MARKER_PREFIX: &str = "helm:";

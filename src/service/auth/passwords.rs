@@ -14,10 +14,9 @@ use tokio::{sync::Semaphore, time::timeout};
 use zeroize::Zeroizing;
 
 use crate::{
-    auth,
-    auth::AuthStore,
-    error::ApiError,
-    member::{ClientKey, FairSemaphore, run_blocking},
+    base::error::ApiError,
+    cluster::node::{ClientKey, FairSemaphore, run_blocking},
+    store::auth::{self, AuthStore},
 };
 
 /// Maximum number of jobs that wait.

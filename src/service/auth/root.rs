@@ -4,10 +4,9 @@ use tokio::time::sleep;
 
 use super::AuthService;
 use crate::{
-    auth::ROOT,
-    error::ApiError,
-    member::{Caller, WorkKind},
-    proto::etcdserverpb as pb,
+    base::{error::ApiError, proto::etcdserverpb as pb},
+    cluster::node::{Caller, WorkKind},
+    store::auth::ROOT,
 };
 
 impl AuthService {

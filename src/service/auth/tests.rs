@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::passwords::{Passwords, UNKNOWN_USER};
-use crate::error::ApiError;
+use crate::base::error::ApiError;
 
 const LONG: Duration = Duration::from_secs(600);
 const CLIENTS: usize = 50;
@@ -48,7 +48,7 @@ impl Gate {
 
 #[tokio::test]
 async fn fifty_clients_that_authenticate_use_two_threads_and_do_not_block_the_runtime() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let passwords = Passwords::new(4, LONG, 2);
     let gate = Arc::new(Gate::default());
     let work: Vec<_> = (0..CLIENTS)
@@ -74,7 +74,7 @@ async fn fifty_clients_that_authenticate_use_two_threads_and_do_not_block_the_ru
 
 #[tokio::test]
 async fn refuses_jobs_when_the_queue_is_full() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let passwords = Passwords::new(4, LONG, 1);
     let gate = Arc::new(Gate::default());
     let mut work = Vec::new();
@@ -99,7 +99,7 @@ async fn refuses_jobs_when_the_queue_is_full() {
 
 #[tokio::test(start_paused = true)]
 async fn a_job_fails_if_it_waits_too_long() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let passwords = Passwords::new(4, Duration::from_secs(7), 1);
     let gate = Arc::new(Gate::default());
     let (first, held) = (passwords.clone(), Arc::clone(&gate));

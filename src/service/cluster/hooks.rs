@@ -11,11 +11,13 @@ use tokio::time::Instant;
 
 use super::peer::PeerService;
 use crate::{
-    error::ApiError,
-    input::{parse_bytes, parse_duration, text::without_line_break},
-    member::Caller,
-    proto::{etcdserverpb::AuthDisableRequest, peerpb::membership_request::Change},
-    usage::Quota,
+    base::{
+        error::ApiError,
+        input::{parse_bytes, parse_duration, text::without_line_break},
+        proto::{etcdserverpb::AuthDisableRequest, peerpb::membership_request::Change},
+    },
+    cluster::node::Caller,
+    store::usage::Quota,
 };
 
 /// Longest time for which a member stays unready for a removal that does not come.

@@ -12,17 +12,18 @@ use tokio::{
 };
 
 use crate::{
-    config::VOTERS_MAX,
-    consensus::{MembershipDraft, read_membership_refusal},
-    error::ApiError,
-    features::repair::disarm_corrupt_alarms,
-    member::{Core, WorkKind},
-    members::{Feature, Member, NewMember, checked_peer_urls},
-    proto::{
-        peerpb as pb,
-        peerpb::{control_request::Request, control_response::Response, membership_request::Change},
+    base::{
+        config::VOTERS_MAX,
+        error::ApiError,
+        proto::peerpb::{self as pb, control_request::Request, control_response::Response, membership_request::Change},
+        shell,
     },
-    shell,
+    cluster::{
+        consensus::{MembershipDraft, read_membership_refusal},
+        node::{Core, WorkKind},
+    },
+    features::repair::disarm_corrupt_alarms,
+    store::members::{Feature, Member, NewMember, checked_peer_urls},
 };
 
 /// Part of the leader's log that a learner needs for a requested promotion, in percent. Same as in etcd.
@@ -41,7 +42,7 @@ pub(in crate::service) struct Membership {
     pub(in crate::service) core: Core,
     changing: Arc<Mutex<()>>,
     /// Time at which this leader last replaced a damaged member.
-    repaired_at: Arc<crate::sync::Mutex<Option<Instant>>>,
+    repaired_at: Arc<crate::base::sync::Mutex<Option<Instant>>>,
 }
 
 impl Membership {

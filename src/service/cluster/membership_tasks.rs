@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::membership::Membership;
-use crate::proto::peerpb::membership_request::Change;
+use crate::base::proto::peerpb::membership_request::Change;
 
 /// Number of consecutive checks that a learner must pass before it is promoted.
 const PROMOTION_CHECKS: u32 = 3;

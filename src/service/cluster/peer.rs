@@ -5,17 +5,18 @@ use prost::Message as _;
 
 use super::membership::Membership;
 use crate::{
-    consensus::{HintedResponse, refusal},
-    error::ApiError,
-    features::{repair::describe_past, usage::UsageService},
-    member::{Caller, Core, WorkKind},
-    proto::{
-        peerpb as pb,
-        peerpb::{
-            EntrySample, PastRequest, PastResponse, control_request::Request, control_response::Response,
+    base::{
+        error::ApiError,
+        proto::peerpb::{
+            self as pb, EntrySample, PastRequest, PastResponse, control_request::Request, control_response::Response,
             membership_request::Change,
         },
     },
+    cluster::{
+        consensus::{HintedResponse, refusal},
+        node::{Caller, Core, WorkKind},
+    },
+    features::{repair::describe_past, usage::UsageService},
     service::auth::AuthService,
 };
 

@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use super::pipeline::PipelineReport;
 use crate::{
-    input::{format_bytes, format_duration},
-    metrics::{Recent, Stage},
-    mvcc::{CompactionPhase, ReadKind},
-    sort,
+    base::{
+        input::{format_bytes, format_duration},
+        metrics::{Recent, Stage},
+        sort,
+    },
+    store::mvcc::{CompactionPhase, ReadKind},
 };
 
 /// A step that takes at least this long is stuck. The request timeout is the sum of this time and two election

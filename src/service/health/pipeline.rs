@@ -14,12 +14,15 @@ use prometheus::Gauge;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::{
-    consensus::Follower,
-    member::Core,
-    metrics::{Recent, Stage},
-    mvcc::{CompactionProgress, OpenReads, ReclaimStatus},
-    proto::etcdserverpb::AlarmType,
-    watch::HubReport,
+    base::{
+        metrics::{Recent, Stage},
+        proto::etcdserverpb::AlarmType,
+    },
+    cluster::{consensus::Follower, node::Core},
+    store::{
+        mvcc::{CompactionProgress, OpenReads, ReclaimStatus},
+        watch::HubReport,
+    },
 };
 
 /// Maximum number of watch streams, and of open reads, that a report lists.

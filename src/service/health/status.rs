@@ -31,20 +31,22 @@ pub(crate) use self::{
 use self::{report::IncomingSnapshot, view::Answer};
 use super::pipeline::{PipelineReport, PipelineService};
 use crate::{
-    config::Visitor,
-    error::ApiError,
+    base::{
+        config::Visitor,
+        error::ApiError,
+        memory::MemoryAccount,
+        proto::{
+            peerpb as pb,
+            profile::{Departure, Profile},
+        },
+        sync::Mutex,
+    },
+    cluster::node::{Caller, Core},
     features::{
         Features,
         repair::{Past, Repair},
     },
-    member::{Caller, Core},
-    members::Member,
-    memory::MemoryAccount,
-    proto::{
-        peerpb as pb,
-        profile::{Departure, Profile},
-    },
-    sync::Mutex,
+    store::members::Member,
 };
 
 /// Longest time to wait for the other members. It leaves a client enough time to have its answer within 2 s.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::proto::etcdserverpb::{
+use crate::base::proto::etcdserverpb::{
     Compare,
     compare::{CompareResult, CompareTarget, TargetUnion},
 };

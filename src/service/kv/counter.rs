@@ -21,14 +21,16 @@ use super::{
     write_types::{Add, Outcome, WriteResult},
 };
 use crate::{
-    apply,
-    error::ApiError,
-    member::{Caller, wrong_outcome},
-    proto::{
-        etcdserverpb::{PutRequest, RangeRequest, TxnRequest, request_op::Request as Op},
-        mvccpb::KeyValue,
-        revgatepb::{Addition, Extension},
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{PutRequest, RangeRequest, TxnRequest, request_op::Request as Op},
+            mvccpb::KeyValue,
+            revgatepb::{Addition, Extension},
+        },
     },
+    cluster::node::{Caller, wrong_outcome},
+    store::apply,
 };
 
 /// Number of queues for additions that take several commands. Keys with the same hash share one.

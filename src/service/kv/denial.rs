@@ -2,10 +2,12 @@
 
 use super::KvService;
 use crate::{
-    error::ApiError,
-    member::Caller,
-    mvcc::{self, KeyRange},
-    proto::etcdserverpb::{TxnRequest, request_op::Request as Op},
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{TxnRequest, request_op::Request as Op},
+    },
+    cluster::node::Caller,
+    store::mvcc::{self, KeyRange},
 };
 
 /// A longer name is cut in the error, in bytes.

@@ -4,14 +4,16 @@
 
 use super::KvService;
 use crate::{
-    apply::{Applied, validate},
-    error::ApiError,
-    member::{Caller, UnaryResponse, wrong_outcome},
-    proto::{
-        etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, PutResponse, TxnRequest, TxnResponse},
-        revgatepb::{Extension, NewLease, command::Request},
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, PutResponse, TxnRequest, TxnResponse},
+            revgatepb::{Extension, NewLease, command::Request},
+        },
     },
+    cluster::node::{Caller, UnaryResponse, wrong_outcome},
     service::lease::LeaseService,
+    store::apply::{Applied, validate},
 };
 
 /// A bit in the ID of each lease that the server makes. The key of a lock counts as one only with a long ID.
@@ -41,7 +43,7 @@ impl KvService {
     }
 
     /// Executes a txn with an extension, and stores the granted TTLs there. Without
-    /// [`Core::has_extensions`](crate::member::Core::has_extensions), the extension may contain only leases without an
+    /// [`Core::has_extensions`](crate::cluster::node::Core::has_extensions), the extension may contain only leases without an
     /// owner, for puts in the branch `success`.
     pub(in crate::service) async fn extended_txn(
         &self,

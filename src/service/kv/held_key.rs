@@ -8,14 +8,16 @@ use super::{
     simple_txn::{first_entry, if_created_at, operation},
 };
 use crate::{
-    error::ApiError,
-    member::Caller,
-    mvcc::KeyRange,
-    proto::{
-        etcdserverpb::{PutRequest, RangeRequest, request_op::Request as Op},
-        revgatepb::Extension,
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{PutRequest, RangeRequest, request_op::Request as Op},
+            revgatepb::Extension,
+        },
     },
+    cluster::node::Caller,
     service::lease::{LeaseService, kept::KeptLease},
+    store::mvcc::KeyRange,
 };
 
 /// A key whose lease this member renews.

@@ -13,10 +13,11 @@ use bytes::{Buf, Bytes};
 use prost::Message as _;
 
 use crate::{
-    error::ApiError,
-    members::PAGE_KEY_BYTES,
-    mvcc::{KeyRange, Selection},
-    proto::etcdserverpb::RangeRequest,
+    base::{error::ApiError, proto::etcdserverpb::RangeRequest},
+    store::{
+        members::PAGE_KEY_BYTES,
+        mvcc::{KeyRange, Selection},
+    },
 };
 
 const TOKEN_VERSION: u8 = 1;

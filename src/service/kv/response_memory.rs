@@ -6,10 +6,11 @@
 
 use super::KvService;
 use crate::{
-    apply,
-    memory::RESERVED_RESPONSE_BYTES_MAX,
-    mvcc::KeyRange,
-    proto::etcdserverpb::{self as pb, range_request::SortTarget, request_op::Request as Op},
+    base::{
+        memory::RESERVED_RESPONSE_BYTES_MAX,
+        proto::etcdserverpb::{self as pb, range_request::SortTarget, request_op::Request as Op},
+    },
+    store::{apply, mvcc::KeyRange},
 };
 
 /// Memory per key in a sorted response, in bytes.

@@ -16,18 +16,20 @@ use serde_json::Value;
 
 use super::extended::new_lease;
 use crate::{
-    input::{Id, parse_ttl, text},
-    mvcc,
-    proto::{
-        etcdserverpb::{
-            Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
-            compare::{CompareResult, CompareTarget, TargetUnion},
-            request_op::Request,
-            response_op::Response,
+    base::{
+        input::{Id, parse_ttl, text},
+        proto::{
+            etcdserverpb::{
+                Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
+                compare::{CompareResult, CompareTarget, TargetUnion},
+                request_op::Request,
+                response_op::Response,
+            },
+            mvccpb::KeyValue,
+            revgatepb::{Addition, Extension},
         },
-        mvccpb::KeyValue,
-        revgatepb::{Addition, Extension},
     },
+    store::mvcc,
 };
 
 const EXAMPLE: &str = r#"{"if":[{"key":"a","revision":2}],"do":[{"put":"a","value":"x"}]}"#;

@@ -6,10 +6,12 @@ use bytes::Bytes;
 
 use super::KvService;
 use crate::{
-    apply::{self, validate},
-    error::ApiError,
-    member::{Caller, read_error},
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    base::{
+        error::ApiError,
+        proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    },
+    cluster::node::{Caller, read_error},
+    store::apply::{self, validate},
 };
 
 /// The result of a read of one key.

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use super::KvService;
 use crate::{
-    clock::DOUBT_MILLIS_MAX,
-    error::ApiError,
-    input::format_time,
-    member::{Caller, read_error},
-    mvcc::{Doubt, RevisionAt, StampReader},
+    base::{clock::DOUBT_MILLIS_MAX, error::ApiError, input::format_time},
+    cluster::node::{Caller, read_error},
+    store::mvcc::{Doubt, RevisionAt, StampReader},
 };
 
 /// A client's clock may be ahead of this member's by this much.

@@ -10,16 +10,18 @@ use super::{
     write_types::{Lifetime, Outcome, Put, Refusal, Txn, TxnSteps, Write, WriteResult},
 };
 use crate::{
-    error::ApiError,
-    member::{Caller, UnaryResponse, wrong_outcome},
-    proto::{
-        etcdserverpb::{
-            DeleteRangeRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
-            TxnResponse, request_op::Request as Op,
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{
+                DeleteRangeRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
+                TxnResponse, request_op::Request as Op,
+            },
+            mvccpb::KeyValue,
+            revgatepb::{Extension, NewLease},
         },
-        mvccpb::KeyValue,
-        revgatepb::{Extension, NewLease},
     },
+    cluster::node::{Caller, UnaryResponse, wrong_outcome},
     service::lease::LeaseService,
 };
 

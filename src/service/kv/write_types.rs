@@ -6,7 +6,7 @@ use super::{
     conditions::{Conditions, Unmet},
     simple_txn::ResultForm,
 };
-use crate::proto::{
+use crate::base::proto::{
     etcdserverpb::{Compare, ResponseHeader, ResponseOp, TxnRequest, TxnResponse},
     revgatepb::{Extension, NewLease},
 };

@@ -10,13 +10,15 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::LeaseService;
 use crate::{
-    error::{ApiError, Code},
-    member::{Caller, WorkKind},
-    proto::{
-        etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest},
-        revgatepb::{NewLease, OwnedLease, command::Request},
+    base::{
+        error::{ApiError, Code},
+        proto::{
+            etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest},
+            revgatepb::{NewLease, OwnedLease, command::Request},
+        },
+        sha256::Sha256,
     },
-    sha256::Sha256,
+    cluster::node::{Caller, WorkKind},
 };
 
 /// Number of renewals within one TTL.

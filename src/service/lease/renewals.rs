@@ -10,13 +10,15 @@ use tokio::time::{Instant, timeout_at};
 
 use super::LeaseService;
 use crate::{
-    error::ApiError,
-    member::{BATCH_RENEWALS_MAX, Caller, ResponseStream, Ttls, WorkKind},
-    proto::{
-        etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse},
-        mvccpb::KeyValue,
-        peerpb::{control_response::Response, renewal_request::Condition},
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse},
+            mvccpb::KeyValue,
+            peerpb::{control_response::Response, renewal_request::Condition},
+        },
     },
+    cluster::node::{BATCH_RENEWALS_MAX, Caller, ResponseStream, Ttls, WorkKind},
 };
 
 type Responses = Vec<Result<LeaseKeepAliveResponse, ApiError>>;

@@ -12,14 +12,15 @@ use super::{
     waiters::{Waiter, Waiters, prefix_end, prefix_of},
 };
 use crate::{
-    error::ApiError,
-    lease::TTL_MAX_SECS,
-    member::{Caller, UnaryResponse},
-    proto::{
-        etcdserverpb::{PutRequest, RangeRequest, TxnRequest, TxnResponse, request_op::Request as Op},
-        mvccpb::KeyValue,
-        revgatepb::Extension,
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{PutRequest, RangeRequest, TxnRequest, TxnResponse, request_op::Request as Op},
+            mvccpb::KeyValue,
+            revgatepb::Extension,
+        },
     },
+    cluster::node::{Caller, UnaryResponse},
     service::{
         kv::{
             extended::{LONG_ID_BIT, new_lease},
@@ -27,6 +28,7 @@ use crate::{
         },
         lease::kept::KeptLease,
     },
+    store::lease::TTL_MAX_SECS,
 };
 
 /// Longest TTL of the lease of a waiter, in seconds. After a crash of its member, its key blocks others for this time.

@@ -10,19 +10,21 @@ use futures_util::{StreamExt as _, stream};
 
 use super::waiters::{KeyWatch, Waiters, prefix_end, prefix_of};
 use crate::{
-    error::ApiError,
-    member::{Caller, ResponseStream},
-    proto::{
-        etcdserverpb::{
-            DeleteRangeRequest, PutRequest, ResponseHeader, WatchCreateRequest, request_op::Request as Op,
-            watch_create_request::FilterType,
-        },
-        mvccpb::KeyValue,
-        v3electionpb::{
-            CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
-            ProclaimResponse, ResignRequest, ResignResponse,
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{
+                DeleteRangeRequest, PutRequest, ResponseHeader, WatchCreateRequest, request_op::Request as Op,
+                watch_create_request::FilterType,
+            },
+            mvccpb::KeyValue,
+            v3electionpb::{
+                CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+                ProclaimResponse, ResignRequest, ResignResponse,
+            },
         },
     },
+    cluster::node::{Caller, ResponseStream},
 };
 
 /// The service for elections. Cheap to clone.

@@ -16,10 +16,12 @@ use super::{
     waiters::prefix_of,
 };
 use crate::{
-    error::ApiError,
-    member::{Caller, UnaryResponse},
-    memory::{Use, costs::LOCK_REQUEST_BYTES},
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    base::{
+        error::ApiError,
+        memory::{Use, costs::LOCK_REQUEST_BYTES},
+        proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    },
+    cluster::node::{Caller, UnaryResponse},
     service::{
         LockService,
         kv::conditions::{Condition, Conditions},

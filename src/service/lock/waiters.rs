@@ -18,22 +18,24 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::lock_key::hex;
 use crate::{
-    error::ApiError,
-    member::{Caller, Core, UnaryResponse, read_error},
-    memory::LOCK_WAITERS_MAX,
-    proto::{
-        etcdserverpb::{
-            self as pb,
-            compare::{CompareResult, CompareTarget, TargetUnion},
-            range_request::{SortOrder, SortTarget},
-            request_op::Request as Op,
-            response_op::Response as OpResponse,
-            watch_create_request::FilterType,
-            watch_request::RequestUnion,
+    base::{
+        error::ApiError,
+        memory::LOCK_WAITERS_MAX,
+        proto::{
+            etcdserverpb::{
+                self as pb,
+                compare::{CompareResult, CompareTarget, TargetUnion},
+                range_request::{SortOrder, SortTarget},
+                request_op::Request as Op,
+                response_op::Response as OpResponse,
+                watch_create_request::FilterType,
+                watch_request::RequestUnion,
+            },
+            mvccpb::KeyValue,
+            revgatepb::command::Request,
         },
-        mvccpb::KeyValue,
-        revgatepb::command::Request,
     },
+    cluster::node::{Caller, Core, UnaryResponse, read_error},
     service::{
         kv::{
             KvService,
@@ -42,7 +44,7 @@ use crate::{
         lease::LeaseService,
         watch::{WatchOutput, WatchService, WatchSession},
     },
-    watch::Event,
+    store::watch::Event,
 };
 
 /// Maximum number of running requests. It exceeds the limit of waiters, so that free locks and clean-ups still run.

@@ -9,10 +9,12 @@ use std::{collections::VecDeque, time::Duration};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::{
-    config::AutoCompaction,
-    error::ApiError,
-    member::{Core, WorkKind, command, spawn_blocking},
-    proto::{etcdserverpb::CompactionRequest, revgatepb::command::Request},
+    base::{
+        config::AutoCompaction,
+        error::ApiError,
+        proto::{etcdserverpb::CompactionRequest, revgatepb::command::Request},
+    },
+    cluster::node::{Core, WorkKind, command, spawn_blocking},
 };
 
 /// Longest time between two periodic compactions, in seconds.

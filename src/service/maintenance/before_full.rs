@@ -7,16 +7,17 @@ use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    apply::ReplicatedState,
-    error::ApiError,
-    features::{Features, usage::Retention},
-    member::{
+    base::{
+        error::ApiError,
+        proto::{etcdserverpb::CompactionRequest, revgatepb::command::Request},
+    },
+    cluster::node::{
         Core, WorkKind, command,
         space_rule::{Cut, Limit, Marks, Space, decide},
         spawn_blocking,
     },
-    mvcc::Store,
-    proto::{etcdserverpb::CompactionRequest, revgatepb::command::Request},
+    features::{Features, usage::Retention},
+    store::{apply::ReplicatedState, mvcc::Store},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,6 +1,6 @@
 //! Versions to which a cluster can be downgraded.
 
-use crate::error::ApiError;
+use crate::base::error::ApiError;
 
 /// A cluster version: major and minor number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,12 +5,14 @@ use std::time::Instant;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::{
-    error::ApiError,
-    member::{Core, ResponseStream, WorkKind, run_blocking},
-    memory::{Charge, Use},
-    mvcc::{FileSnapshot, MvccError, STORAGE_VERSION},
-    proto::etcdserverpb::SnapshotResponse,
-    sha256::Sha256,
+    base::{
+        error::ApiError,
+        memory::{Charge, Use},
+        proto::etcdserverpb::SnapshotResponse,
+        sha256::Sha256,
+    },
+    cluster::node::{Core, ResponseStream, WorkKind, run_blocking},
+    store::mvcc::{FileSnapshot, MvccError, STORAGE_VERSION},
 };
 
 /// Size of a part in bytes, as in etcd.

@@ -12,9 +12,12 @@ use super::{
     stack,
 };
 use crate::{
-    apply::ReplicatedState,
-    config::{BackupConfig, Settings},
-    consensus::sim::spawn,
+    base::{
+        config::{BackupConfig, Settings},
+        metrics::Metrics,
+        proto::etcdserverpb as pb,
+    },
+    cluster::consensus::sim::spawn,
     features::{
         backup::{
             Reader, Recipients, Target,
@@ -25,12 +28,12 @@ use crate::{
         },
         follow::Link,
     },
-    lease,
-    metrics::Metrics,
-    mvcc,
-    mvcc::Tables,
-    proto::etcdserverpb as pb,
     service::{Caller, Services},
+    store::{
+        apply::ReplicatedState,
+        lease,
+        mvcc::{self, Tables},
+    },
 };
 
 const FAULTS_PER_RUN: usize = 12;

@@ -8,10 +8,12 @@ use super::{
     stack::Stack,
 };
 use crate::{
-    error::ApiError,
-    members::Feature,
-    proto::etcdserverpb::{AlarmType, CompactionRequest},
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{AlarmType, CompactionRequest},
+    },
     service::Caller,
+    store::members::Feature,
 };
 
 const SMALL_QUOTA_BYTES: i64 = 512 << 10;

@@ -18,8 +18,10 @@ use super::{
     history::{Operation, Outcome},
 };
 use crate::{
-    error::ApiError,
-    proto::etcdserverpb::{self as pb, compare, request_op},
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{self as pb, compare, request_op},
+    },
     service::Caller,
 };
 

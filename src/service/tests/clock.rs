@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::clock::Clock;
+use crate::base::clock::Clock;
 
 pub(crate) struct Clocks {
     start: Instant,

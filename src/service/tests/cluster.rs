@@ -22,22 +22,26 @@ use super::{
     network::{Endpoint, Network},
 };
 use crate::{
-    apply::{Applier, ReplicatedState, fixture},
-    config::Settings,
-    consensus::{
+    base::{
+        config::Settings,
+        error::ApiError,
+        metrics::{Detail, Metrics, Time},
+        proto::etcdserverpb::{self as pb, watch_request::RequestUnion},
+    },
+    cluster::consensus::{
         Consensus, ConsensusOptions,
         pause::Pause,
         sim::{LogDisk, spawn},
     },
-    disk::{Disk, sim::SimDisk},
-    error::ApiError,
     features::follow::Link,
-    members::{self, Members},
-    metrics::{Detail, Metrics, Time},
-    mvcc::{FileScrub, KeyChange, buckets},
-    proto::etcdserverpb::{self as pb, watch_request::RequestUnion},
     service::{BackgroundTasks, Caller, Services, WatchOutput, WatchSession},
-    wal::LogRecord,
+    store::{
+        apply::{Applier, ReplicatedState, fixture},
+        disk::{Disk, sim::SimDisk},
+        members::{self, Members},
+        mvcc::{FileScrub, KeyChange, buckets},
+        wal::LogRecord,
+    },
 };
 
 pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -102,8 +106,8 @@ pub(crate) fn seeds() -> std::ops::RangeInclusive<u64> {
 
 /// Runs a test in simulated time.
 pub(crate) fn simulate<T: Send + 'static>(seed: u64, test: impl Future<Output = T> + Send + 'static) -> T {
-    crate::clock::watchdog::arm();
-    crate::consensus::sim::IS_SIMULATED.set(true);
+    crate::base::clock::watchdog::arm();
+    crate::cluster::consensus::sim::IS_SIMULATED.set(true);
     fastrand::seed(seed);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     #[cfg(tokio_unstable)]

@@ -7,11 +7,10 @@ use tokio::time::{sleep, timeout};
 
 use super::cluster::{Cluster, ELECTION_TIMEOUT, Member, drain, seeds, simulate, watch_all};
 use crate::{
-    error::ApiError,
-    member::Mode,
-    mvcc::{BucketWrite, buckets},
-    proto::etcdserverpb::AlarmType,
+    base::{error::ApiError, proto::etcdserverpb::AlarmType},
+    cluster::node::Mode,
     service::WatchOutput,
+    store::mvcc::{BucketWrite, buckets},
 };
 
 /// Runs a test with the leader and two followers. The members need not converge.

@@ -23,12 +23,13 @@ use super::{
     locks::{check_holders, hold_locks},
 };
 use crate::{
-    apply::DELETED_KEYS_MAX,
-    consensus::sim::spawn,
-    error::ApiError,
-    members::FEATURE_LEVEL,
-    proto::etcdserverpb::{self as pb, request_op::Request::RequestPut},
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{self as pb, request_op::Request::RequestPut},
+    },
+    cluster::consensus::sim::spawn,
     service::Caller,
+    store::{apply::DELETED_KEYS_MAX, members::FEATURE_LEVEL},
 };
 
 /// Longest round trip and longest sync with which the default settings must work.

@@ -15,16 +15,17 @@ use super::{
     stack::{Stack, backup, follow},
 };
 use crate::{
-    consensus::sim::spawn,
-    error::ApiError,
-    features::backup::{Target, tests::state::restore},
-    member::Mode,
-    proto::{
-        etcdserverpb as pb,
-        peerpb::{JoinRequest, control_response::Response, join_request::Repair},
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb as pb,
+            peerpb::{JoinRequest, control_response::Response, join_request::Repair},
+        },
     },
+    cluster::{consensus::sim::spawn, node::Mode},
+    features::backup::{Target, tests::state::restore},
     service::Caller,
-    usage::Quota,
+    store::usage::Quota,
 };
 
 const FAULTS_PER_PHASE: usize = 8;

@@ -7,16 +7,18 @@ use tokio::time::timeout;
 
 use super::{cluster::ELECTION_TIMEOUT, scenarios::scenario};
 use crate::{
-    consensus::sim::spawn,
-    error::ApiError,
-    proto::{
-        authpb::{Permission, permission},
-        etcdserverpb::{self as pb, LeaseGrantRequest, LeaseRevokeRequest, MoveLeaderRequest},
-        peerpb::control_request::Request,
-        revgatepb::command::Request as Command,
-        v3electionpb::CampaignRequest,
-        v3lockpb::LockRequest,
+    base::{
+        error::ApiError,
+        proto::{
+            authpb::{Permission, permission},
+            etcdserverpb::{self as pb, LeaseGrantRequest, LeaseRevokeRequest, MoveLeaderRequest},
+            peerpb::control_request::Request,
+            revgatepb::command::Request as Command,
+            v3electionpb::CampaignRequest,
+            v3lockpb::LockRequest,
+        },
     },
+    cluster::consensus::sim::spawn,
     service::{Caller, HoldRequest},
 };
 

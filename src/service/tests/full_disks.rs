@@ -7,10 +7,12 @@ use super::{
     scenarios::scenario,
 };
 use crate::{
-    error::ApiError,
-    proto::{etcdserverpb::DeleteRangeRequest, revgatepb::command::Request},
+    base::{
+        error::ApiError,
+        proto::{etcdserverpb::DeleteRangeRequest, revgatepb::command::Request},
+    },
     service::Caller,
-    space::Lack,
+    store::space::Lack,
 };
 
 /// Space that is left in the log of a full member, in bytes. The simulation never uses it up.

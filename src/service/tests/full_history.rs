@@ -13,15 +13,17 @@ use super::{
     stack::{Stack, follow},
 };
 use crate::{
-    auth::Identity,
-    config::Settings,
-    error::ApiError,
-    member::{Core, Mode, command},
-    proto::{
-        etcdserverpb::{self as pb, DeleteRangeRequest},
-        revgatepb::{CommandBatch, command::Request},
+    base::{
+        config::Settings,
+        error::ApiError,
+        proto::{
+            etcdserverpb::{self as pb, DeleteRangeRequest},
+            revgatepb::{CommandBatch, command::Request},
+        },
     },
+    cluster::node::{Core, Mode, command},
     service::{Caller, before_full},
+    store::auth::Identity,
 };
 
 const QUOTA_BYTES: u64 = 1 << 20;
@@ -192,7 +194,7 @@ fn only_permitted_writes_of_followers_ask_the_leader_for_space() {
     scenario(3, async |_, leader, followers| {
         let core = &leader.services.core;
         let user = |name: &str| {
-            let options = Some(crate::proto::authpb::UserAddOptions { no_password: true });
+            let options = Some(crate::base::proto::authpb::UserAddOptions { no_password: true });
             Request::AuthUserAdd(pb::AuthUserAddRequest { name: name.into(), options, ..Default::default() })
         };
         let grant =
@@ -219,7 +221,7 @@ fn only_permitted_writes_of_followers_ask_the_leader_for_space() {
         assert!(followers[0].services.core.admit_forwarded(&batch("root", put())).is_ok(), "it is not the leader");
         assert_eq!(refused_bytes(), 0);
         assert!(matches!(core.admit_forwarded(&batch("root", put())), Err(ApiError::DiskFull(_))));
-        assert_eq!(refused_bytes(), crate::apply::growth_bytes(&put()));
+        assert_eq!(refused_bytes(), crate::store::apply::growth_bytes(&put()));
 
         for member in [&leader, &followers[0]] {
             member.consensus.set_disk_full(None);

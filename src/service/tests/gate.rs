@@ -10,15 +10,19 @@ use super::{
     stack::{Stack, follow},
 };
 use crate::{
-    consensus::sim::spawn,
-    error::ApiError,
-    member::{Mode, WorkKind, command},
-    proto::{
-        etcdserverpb as pb,
-        revgatepb::{CopyStart, FollowRequest, command::Request, follow_request::Step},
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb as pb,
+            revgatepb::{CopyStart, FollowRequest, command::Request, follow_request::Step},
+        },
+    },
+    cluster::{
+        consensus::sim::spawn,
+        node::{Mode, WorkKind, command},
     },
     service::{Caller, HoldRequest, Services, WatchOutput},
-    usage::Quota,
+    store::usage::Quota,
 };
 
 const MODES: [Mode; 11] = [

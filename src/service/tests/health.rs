@@ -8,9 +8,11 @@ use super::{
     stack::{Stack, backup, follow},
 };
 use crate::{
-    error::ApiError,
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
+    },
     features::backup::Kind,
-    proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
     service::{Caller, ClusterView},
 };
 

@@ -7,8 +7,8 @@ use tokio::task::JoinHandle;
 
 use super::{cluster::Member, scenarios::scenario};
 use crate::{
-    consensus::sim::spawn,
-    error::ApiError,
+    base::error::ApiError,
+    cluster::consensus::sim::spawn,
     service::{Caller, HeldLock, HoldRequest, Release, ReleaseRequest},
 };
 

@@ -15,9 +15,11 @@ use super::{
     scenarios::scenario,
 };
 use crate::{
-    consensus::sim::spawn,
-    error::ApiError,
-    proto::{v3electionpb::CampaignRequest, v3lockpb::LockRequest},
+    base::{
+        error::ApiError,
+        proto::{v3electionpb::CampaignRequest, v3lockpb::LockRequest},
+    },
+    cluster::consensus::sim::spawn,
     service::Caller,
 };
 

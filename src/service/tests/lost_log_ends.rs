@@ -9,12 +9,12 @@ use super::{
     scenarios::scenario,
 };
 use crate::{
-    apply::fixture,
-    proto::{
+    base::proto::{
         etcdserverpb as pb,
         peerpb::{self, EntrySample},
         revgatepb::command::Request,
     },
+    store::apply::fixture,
 };
 
 fn copy_dir(from: &Path, to: &Path) {

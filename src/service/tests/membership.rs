@@ -10,12 +10,14 @@ use super::{
     scenarios::scenario,
 };
 use crate::{
-    consensus::sim::spawn,
-    error::ApiError,
-    proto::{
-        etcdserverpb as pb,
-        peerpb::{JoinRequest, control_request::Request, control_response::Response},
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb as pb,
+            peerpb::{JoinRequest, control_request::Request, control_response::Response},
+        },
     },
+    cluster::consensus::sim::spawn,
     service::Caller,
 };
 

@@ -22,7 +22,7 @@ use super::{
     stack,
 };
 use crate::{
-    config::BackupConfig,
+    base::{config::BackupConfig, proto::etcdserverpb as pb},
     features::backup::{
         BackupError, Identities, Reader, Target, Timeline,
         tests::{
@@ -30,7 +30,6 @@ use crate::{
             state::{RestoredState, restore_into},
         },
     },
-    proto::etcdserverpb as pb,
     service::Caller,
 };
 
@@ -171,7 +170,11 @@ impl World {
     fn restored_site(&self, config: &BackupConfig, target: Target) -> Option<Site> {
         let (dir, site) = (tempfile::tempdir().unwrap(), Site::new(1, &self.bucket, config, self.now()));
         let state = self.restore_into(dir.path(), None, target).ok()?;
-        let jump = if fastrand::bool() { crate::mvcc::JumpPlan::Bump(1_000) } else { crate::mvcc::JumpPlan::Keep };
+        let jump = if fastrand::bool() {
+            crate::store::mvcc::JumpPlan::Bump(1_000)
+        } else {
+            crate::store::mvcc::JumpPlan::Keep
+        };
         site.adopt(dir.path(), &state.rebuilt, jump);
         Some(site)
     }

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    consensus::{HintedResponse, PeerCall, PeerError, Transport, sim::spawn},
-    proto::peerpb::{self as pb, EntrySample, control_request::Request, control_response::Response},
+    base::proto::peerpb::{self as pb, EntrySample, control_request::Request, control_response::Response},
+    cluster::consensus::{HintedResponse, PeerCall, PeerError, Transport, sim::spawn},
     service::PeerService,
 };
 

@@ -16,7 +16,7 @@ use super::{
     locks::{check_holders, hold_locks},
     membership::Operator,
 };
-use crate::{consensus::sim::spawn, proto::etcdserverpb::CompactionRequest, service::Caller};
+use crate::{base::proto::etcdserverpb::CompactionRequest, cluster::consensus::sim::spawn, service::Caller};
 
 const EVENTS_PER_RUN: usize = 16;
 

@@ -11,10 +11,11 @@ use std::{
 
 use super::cluster::{Cluster, Defect, Member, seeds, simulate};
 use crate::{
-    consensus::sim::spawn,
-    error::{ApiError, Code},
-    member::Caller,
-    proto::etcdserverpb::RangeRequest,
+    base::{
+        error::{ApiError, Code},
+        proto::etcdserverpb::RangeRequest,
+    },
+    cluster::{consensus::sim::spawn, node::Caller},
 };
 
 const FAULTS_PER_RUN: usize = 4;

@@ -10,12 +10,16 @@ use super::{
     stack::{Stack, follow},
 };
 use crate::{
-    apply::ReplicatedState,
-    consensus::sim::spawn,
-    member::{Mode, command},
-    mvcc::{KeyRange, RangeQuery},
-    proto::{authpb::UserAddOptions, etcdserverpb as pb, mvccpb::KeyValue, revgatepb::command::Request},
+    base::proto::{authpb::UserAddOptions, etcdserverpb as pb, mvccpb::KeyValue, revgatepb::command::Request},
+    cluster::{
+        consensus::sim::spawn,
+        node::{Mode, command},
+    },
     service::Caller,
+    store::{
+        apply::ReplicatedState,
+        mvcc::{KeyRange, RangeQuery},
+    },
 };
 
 const STEPS: usize = 14;

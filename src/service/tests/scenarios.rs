@@ -7,15 +7,17 @@ use tokio::time::Instant;
 
 use super::cluster::{Cluster, ELECTION_TIMEOUT, Member, drain, seeds, simulate, watch_all};
 use crate::{
-    consensus::sim::spawn,
-    error::ApiError,
-    mvcc::{KeyRange, RangeQuery},
-    proto::{
-        etcdserverpb::{self as pb, watch_request::RequestUnion},
-        peerpb::{self, control_request::Request},
-        revgatepb::CommandBatch,
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{self as pb, watch_request::RequestUnion},
+            peerpb::{self, control_request::Request},
+            revgatepb::CommandBatch,
+        },
     },
+    cluster::consensus::sim::spawn,
     service::{Caller, WatchOutput},
+    store::mvcc::{KeyRange, RangeQuery},
 };
 
 /// Runs a test with a cluster, its leader and its followers. Afterwards, all members must converge.
@@ -237,7 +239,7 @@ fn watches_leases_and_open_reads_survive_snapshots() {
     scenario(3, async |cluster, leader, followers| {
         let away = &followers[0];
         let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
-        let query = RangeQuery { range: KeyRange::From("k".into()), ..crate::apply::range_query(&request) };
+        let query = RangeQuery { range: KeyRange::From("k".into()), ..crate::store::apply::range_query(&request) };
         let mut cursor = away.state.store.range(&query).unwrap();
         for round in 1..=2 {
             cluster.isolate(away.id);
@@ -379,7 +381,7 @@ fn a_follower_refuses_a_damaged_snapshot() {
         let term = leader.consensus.term();
         let plain = peerpb::PackedChunk { data: vec![0; 20_000].into(), ..Default::default() }.encode_to_vec();
         let packed = |bytes: usize, flipped: u8| {
-            let mut frame = crate::compression::Compressor::default().compress(&vec![7; bytes]).unwrap();
+            let mut frame = crate::base::compression::Compressor::default().compress(&vec![7; bytes]).unwrap();
             *frame.last_mut().unwrap() ^= flipped;
             peerpb::PackedChunk { data: frame.into(), is_compressed: true, leaves: vec![u64::MAX] }.encode_to_vec()
         };
@@ -408,7 +410,7 @@ fn a_follower_refuses_a_damaged_snapshot() {
 
 #[test]
 fn a_member_that_is_behind_does_not_let_a_revoked_token_change_users() {
-    use crate::proto::revgatepb::command::Request as Command;
+    use crate::base::proto::revgatepb::command::Request as Command;
     scenario(3, async |cluster, leader, followers| {
         let (root, hashed_password) = (|| "root".to_owned(), || "aGFzaA==".to_owned());
         for command in [

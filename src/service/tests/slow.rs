@@ -11,15 +11,16 @@ use super::{
     scenarios::scenario,
 };
 use crate::{
-    apply::DELETED_KEYS_MAX,
-    consensus::sim::spawn,
-    error::ApiError,
-    member::Core,
-    proto::{
-        etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest},
-        revgatepb::command::Request,
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest},
+            revgatepb::command::Request,
+        },
     },
+    cluster::{consensus::sim::spawn, node::Core},
     service::{Caller, Renewals},
+    store::apply::DELETED_KEYS_MAX,
 };
 
 const SLOW_NETWORK: Conditions = Conditions { round_trip: SLOW, sync_time: SYNC_TIME };

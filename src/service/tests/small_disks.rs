@@ -19,12 +19,13 @@ use super::{
     stack::{Stack, follow},
 };
 use crate::{
-    consensus::sim::spawn,
-    disk::sim::Volume,
-    error::ApiError,
-    member::Mode,
-    proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest},
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest},
+    },
+    cluster::{consensus::sim::spawn, node::Mode},
     service::Caller,
+    store::disk::sim::Volume,
 };
 
 const VOLUME_BYTES: u64 = 32 << 20;

@@ -13,16 +13,17 @@ use tonic_prost::ProstCodec;
 
 use super::cluster::{Cluster, Member};
 use crate::{
-    client::Dial,
-    consensus::sim::spawn,
-    error::ApiError,
-    member::read_error,
-    mvcc::{KeyChange, Store},
-    proto::{
-        etcdserverpb::{self as pb, watch_request::RequestUnion},
-        mvccpb::{Event, KeyValue},
+    base::{
+        error::ApiError,
+        proto::{
+            etcdserverpb::{self as pb, watch_request::RequestUnion},
+            mvccpb::{Event, KeyValue},
+        },
     },
+    cluster::{consensus::sim::spawn, node::read_error},
+    net::Dial,
     service::{Caller, Renewals, Services},
+    store::mvcc::{KeyChange, Store},
 };
 
 pub(super) struct Source {

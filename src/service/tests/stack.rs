@@ -10,13 +10,14 @@ use super::{
     source::Source,
 };
 use crate::{
-    apply::ReplicatedState,
-    config::{BackupConfig, FollowConfig, Settings},
-    consensus::sim::spawn,
+    base::{
+        config::{BackupConfig, FollowConfig, Settings},
+        metrics::Metrics,
+    },
+    cluster::{consensus::sim::spawn, node::Mode},
     features::{backup::tests::faulty_store::FaultyStore, follow::Link},
-    member::Mode,
-    metrics::Metrics,
     service::Services,
+    store::apply::ReplicatedState,
 };
 
 /// A pair of keys that protects nothing.

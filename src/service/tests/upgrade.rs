@@ -9,16 +9,20 @@ use super::{
     stack::{Stack, backup},
 };
 use crate::{
-    apply::{DELETED_KEYS_MAX, fixture},
-    config::Settings,
-    error::ApiError,
-    members::{FEATURE_LEVEL, FEATURE_LEVEL_MIN},
-    proto::{
-        etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
-        revgatepb::command::Request,
+    base::{
+        config::Settings,
+        error::ApiError,
+        proto::{
+            etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
+            revgatepb::command::Request,
+        },
     },
     service::Caller,
-    usage::Quota,
+    store::{
+        apply::{DELETED_KEYS_MAX, fixture},
+        members::{FEATURE_LEVEL, FEATURE_LEVEL_MIN},
+        usage::Quota,
+    },
 };
 
 const HOLD: Duration = Duration::from_secs(30);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use prost::{Message, length_delimiter_len};
 
-use crate::watch::Event;
+use crate::store::watch::Event;
 
 /// Splits events into pieces of at most `bytes_max` encoded bytes each; a piece holds at least one event.
 pub(super) fn split(events: &[Arc<Event>], bytes_max: usize) -> Vec<Vec<Arc<Event>>> {

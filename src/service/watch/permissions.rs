@@ -12,11 +12,13 @@ use std::{
 
 use super::Refusal;
 use crate::{
-    auth::Identity,
-    error::ApiError,
-    member::{Caller, Core, WorkKind},
-    mvcc::{KeyRange, Selection, selected_ranges},
-    watch::WatchKey,
+    base::error::ApiError,
+    cluster::node::{Caller, Core, WorkKind},
+    store::{
+        auth::Identity,
+        mvcc::{KeyRange, Selection, selected_ranges},
+        watch::WatchKey,
+    },
 };
 
 /// Watches that may receive events, by serial number. The watch ID is not unique: it may be used again before the

@@ -6,9 +6,11 @@ use prost::Message;
 
 use super::*;
 use crate::{
-    mvcc::{KeyChange, Revision},
-    proto::mvccpb,
-    watch::Event,
+    base::proto::mvccpb,
+    store::{
+        mvcc::{KeyChange, Revision},
+        watch::Event,
+    },
 };
 
 fn key_value(key: &str, value_bytes: usize, revision: i64) -> mvccpb::KeyValue {

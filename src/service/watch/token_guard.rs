@@ -9,9 +9,9 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::{NO_WATCH_ID, permissions::PermittedWatches};
 use crate::{
-    error::{ApiError, Code},
-    member::{Caller, Core},
-    watch::{Delivery, WatchStream},
+    base::error::{ApiError, Code},
+    cluster::node::{Caller, Core},
+    store::watch::{Delivery, WatchStream},
 };
 
 /// Interval at which an idle stream checks its token.

@@ -19,7 +19,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Record types and field numbers from src/wal/codec.rs, src/consensus/types.rs and src/proto/etcd/raft.proto.
+// Record types and field numbers from src/store/wal/codec.rs, src/cluster/consensus/types.rs and src/base/proto/etcd/raft.proto.
 const (
 	entryRecord, truncateRecord                 = 2, 6
 	entryKind, entryTerm, entryIndex, entryData = 1, 2, 3, 4

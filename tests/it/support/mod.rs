@@ -2,7 +2,7 @@
 
 mod client;
 mod server;
-#[path = "../../../src/clock/watchdog.rs"]
+#[path = "../../../src/base/clock/watchdog.rs"]
 pub(crate) mod watchdog;
 
 use std::net::SocketAddr;

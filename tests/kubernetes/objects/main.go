@@ -1,6 +1,6 @@
 // Command objects derives files from the Go types of Kubernetes. See docs/internals/kubernetes-objects.md.
 //
-//	objects table          prints src/kubernetes/schema.txt
+//	objects table          prints src/base/kubernetes/schema.txt
 //	objects samples DIR    writes objects of every kind as protobuf and CBOR, each beside its JSON
 package main
 

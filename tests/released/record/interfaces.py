@@ -79,7 +79,7 @@ def routes(member, source):
 
 def rpcs(source):
     """Yields the gRPC methods for clients and for peers."""
-    for file in (source / "src/proto").rglob("*.proto"):
+    for file in (source / "src/base/proto").rglob("*.proto"):
         kind = "peer-rpc" if file.name == "peer.proto" else "rpc"
         text = re.sub(r"//.*", "", file.read_text())
         package = re.search(r"package ([\w.]+);", text)[1]
@@ -108,7 +108,7 @@ def metrics(member, source):
         sample = re.search(rf"^{name}(?:_count)?(\{{.*}})? ", text, re.MULTILINE)[1] or ""
         yield " ".join(["metric", name, kind, *sorted(re.findall(r'(\w+)="[^"]*"', sample))])
     declaration = r'(counter|gauge|histogram)_vec\(\s*"(\w+)",\s*"(?:[^"\\]|\\.)*",\s*&\[(.*?)]'
-    for kind, name, labels in re.findall(declaration, (source / "src/metrics.rs").read_text(), re.DOTALL):
+    for kind, name, labels in re.findall(declaration, (source / "src/base/metrics.rs").read_text(), re.DOTALL):
         yield " ".join(["metric", name, kind, *sorted(re.findall(r"\w+", labels))])
 
 

@@ -10,16 +10,14 @@ use prost_reflect::{
 
 use super::strategies as any_of;
 use crate::{
-    api::{
-        codec::range_writer::RangeWriter,
-        codec::{
-            mapping::{JsonMessage, Value as _, read},
-            scan::Scanner,
-            stream_messages::{events_head, result},
-        },
+    api::codec::{
+        mapping::{JsonMessage, Value as _, read},
+        range_writer::RangeWriter,
+        scan::Scanner,
+        stream_messages::{events_head, result},
     },
-    mvcc::KeyValueRef,
-    proto::etcdserverpb as pb,
+    base::proto::etcdserverpb as pb,
+    store::mvcc::KeyValueRef,
 };
 
 /// Returns a message as prost-reflect writes it, with the options that the mapping uses.

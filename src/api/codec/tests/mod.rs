@@ -10,7 +10,7 @@ mod strategies;
 
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 
-use crate::proto::DESCRIPTORS;
+use crate::base::proto::DESCRIPTORS;
 
 fn descriptor(full_name: &str) -> MessageDescriptor {
     DescriptorPool::decode(DESCRIPTORS).unwrap().get_message_by_name(full_name).unwrap()

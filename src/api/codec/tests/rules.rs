@@ -7,8 +7,10 @@ use crate::{
         mapping::{JsonMessage, read, read_response},
         scan::DEPTH_MAX_LEVELS,
     },
-    error::{ApiError, Code},
-    proto::etcdserverpb as pb,
+    base::{
+        error::{ApiError, Code},
+        proto::etcdserverpb as pb,
+    },
 };
 
 fn limit(json: &str) -> Result<i64, ApiError> {

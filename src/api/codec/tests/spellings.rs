@@ -13,7 +13,7 @@ use prost_reflect::{
 use super::agreement::written_by_reflection;
 use crate::{
     api::codec::mapping::{JsonMessage, REWRITERS, read},
-    proto::etcdserverpb as pb,
+    base::proto::etcdserverpb as pb,
 };
 
 /// Deepest nesting of the generated messages.

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use crate::{api::codec::split::Splitter, error::ApiError};
+use crate::{api::codec::split::Splitter, base::error::ApiError};
 
 fn split(pieces: &[&[u8]]) -> Result<Vec<String>, ApiError> {
     let mut splitter = Splitter::new(1 << 20);

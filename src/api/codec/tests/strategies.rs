@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proptest::{collection::vec, option, prelude::*};
 
-use crate::proto::{
+use crate::base::proto::{
     etcdserverpb::{
         self as pb, compare::TargetUnion, request_op::Request, response_op::Response, watch_request::RequestUnion,
     },

@@ -9,16 +9,18 @@ use std::{ops::ControlFlow, time::Instant};
 use crate::{
     api::{
         codec::range_writer::{RangeWriter, ResponseSize},
-        net::{budget::Memory, panics::run_blocking},
+        listen::{budget::Memory, panics::run_blocking},
         pipeline::call::Call,
         telemetry::record::CallRecord,
     },
-    error::ApiError,
-    memory::{SMALL_BYTES_MAX, SOCKET_RESPONSE_BYTES_MAX, WHOLE_BYTES_MAX},
-    metrics::RangeTimer,
-    mvcc::RangeCursor,
-    proto::etcdserverpb::{RangeRequest, ResponseHeader},
+    base::{
+        error::ApiError,
+        memory::{SMALL_BYTES_MAX, SOCKET_RESPONSE_BYTES_MAX, WHOLE_BYTES_MAX},
+        metrics::RangeTimer,
+        proto::etcdserverpb::{RangeRequest, ResponseHeader},
+    },
     service::{NameFilter, PageTokenEncoder, RangeRead, read_error},
+    store::mvcc::RangeCursor,
 };
 
 /// Target size of a piece, in bytes. The last pair of a piece can exceed it.

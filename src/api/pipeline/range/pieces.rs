@@ -11,15 +11,14 @@ use super::body::{EncodedResponse, PIECE_BYTES, RangeBody};
 use crate::{
     api::{
         codec::compression::{Encoder, Encoding},
-        net::{
+        listen::{
             budget::{Account, Grant},
             panics::spawn_blocking,
         },
         pipeline::{call::Call, stream::StreamKind},
     },
-    error::ApiError,
+    base::{error::ApiError, task::Blocking},
     service::{ClientKey, FairPermit, FairSemaphore, ResponseStream},
-    task::Blocking,
 };
 
 /// Number of pieces in a batch. Waking a thread is slow, so it writes several pieces each time.

@@ -17,11 +17,11 @@ use reqwest::redirect::Policy;
 use tokio::runtime::Handle;
 
 use crate::{
-    client::{
+    base::config::TracingConfig,
+    net::{
         tls::{Authorities, ClientTls},
         with_causes,
     },
-    config::TracingConfig,
 };
 
 /// An HTTP client for a collector. The library limits a response to 4 MiB.

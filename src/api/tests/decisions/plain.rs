@@ -174,7 +174,7 @@ async fn send(member: &Member, client: &mut Client, line: &str, header: &str, bo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_limit_of_a_write_takes_effect_or_is_refused() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let (member, mut client) = start().await;
     let pairs = HEADERS.iter().flat_map(|(header, statuses)| {
         let rows = REQUESTS.iter().zip(statuses);
@@ -193,7 +193,7 @@ async fn every_limit_of_a_write_takes_effect_or_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_request_leaves_the_revision_unchanged() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let (member, mut client) = start().await;
     let mut rng = Rng::with_seed(32);
     let mut refused = 0;
@@ -219,7 +219,7 @@ async fn a_refused_request_leaves_the_revision_unchanged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refuses_a_body_with_another_transfer_coding() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let (member, mut client) = start().await;
     client.send(b"PUT /kv/k HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: gzip, chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n").await;
     assert_eq!((client.answer().await.status, member.store().revision()), (415, 1));

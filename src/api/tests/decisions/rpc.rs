@@ -8,7 +8,7 @@ use crate::{
         harness::{Member, status},
         sockets::Socket,
     },
-    proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest, request_op::Request},
+    base::proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest, request_op::Request},
 };
 
 const PUT: &str = "POST /v3/kv/put";

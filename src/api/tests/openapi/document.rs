@@ -12,8 +12,10 @@ use super::{
 };
 use crate::{
     api::codec::reply,
-    error::{ApiError, Code},
-    proto::DESCRIPTORS,
+    base::{
+        error::{ApiError, Code},
+        proto::DESCRIPTORS,
+    },
 };
 
 /// HTTP statuses with which any call can fail. Statuses without a matching error are ignored.

@@ -20,7 +20,7 @@ use self::{
 };
 use crate::{
     api::{codec::reply, operator::OPENAPI_DOCUMENT as DOCUMENT},
-    error::Code,
+    base::error::Code,
 };
 
 fn document() -> Value {

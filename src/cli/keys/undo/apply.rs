@@ -13,13 +13,15 @@ use super::{
     step::{Action, Step},
 };
 use crate::{
-    cli::client::{Client, ClientError, CommandError},
-    error::ApiError,
-    proto::etcdserverpb::{
-        Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, TxnResponse,
-        compare::{CompareResult, CompareTarget, TargetUnion},
-        request_op::Request,
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{
+            Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, TxnResponse,
+            compare::{CompareResult, CompareTarget, TargetUnion},
+            request_op::Request,
+        },
     },
+    cli::client::{Client, ClientError, CommandError},
     service::simple_txn::operation,
 };
 

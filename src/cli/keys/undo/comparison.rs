@@ -3,11 +3,11 @@
 use std::{cmp::Ordering, collections::VecDeque};
 
 use crate::{
+    base::proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     cli::{
         client::{Client, CommandError},
         keys::{moment::read_error, pages::Pages, target::Target, text::shown},
     },
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
 /// A state with which the current keys are compared.

@@ -13,6 +13,7 @@ use crate::{
         JsonObject,
         entry_json::{self, Values},
     },
+    base::proto::mvccpb::KeyValue,
     cli::{
         client::{Client, ClientFlags, CommandError},
         keys::{
@@ -22,7 +23,6 @@ use crate::{
         },
         output::{terminal, write},
     },
-    proto::mvccpb::KeyValue,
 };
 
 /// Flags of `revgate diff`.

@@ -13,6 +13,7 @@ use crate::{
         JsonObject,
         entry_json::{self, Values},
     },
+    base::proto::mvccpb::KeyValue,
     cli::{
         client::{Client, ClientFlags, CommandError},
         keys::{
@@ -24,7 +25,6 @@ use crate::{
         },
         output,
     },
-    proto::mvccpb::KeyValue,
 };
 
 /// Flags of `revgate export`.

@@ -10,11 +10,11 @@ use super::{
     restore::RestoreFlags,
 };
 use crate::{
+    base::input::text,
     cli::{
         client::{Client, ClientFlags, CommandError},
         keys::{missing::hint_at_folder, target::Target},
     },
-    input::text,
 };
 
 /// Maximum size of a file, in bytes. The whole file is checked in memory before the first write.

@@ -4,17 +4,15 @@ use clap::Args;
 
 use super::comparison::Source;
 use crate::{
+    base::{input::format_time, proto::mvccpb::KeyValue, task},
     cli::{
         backup::source::{self, SourceFlags},
         client::{Client, CommandError},
         keys::{moment::Moment, target::Target},
         output::{progress::Bar, write_error},
     },
-    input::format_time,
-    mvcc::KeyRange,
-    proto::mvccpb::KeyValue,
     server::offline::read_backup,
-    task,
+    store::mvcc::KeyRange,
 };
 
 /// Options that select a past state.

@@ -14,13 +14,12 @@ use super::{
     step::{Action, InUse, Step},
 };
 use crate::{
+    base::{proto::mvccpb::KeyValue, sort},
     cli::{
         client::{Client, CommandError, leases, locks},
         keys::target::Target,
     },
-    proto::mvccpb::KeyValue,
     service::lock_key::LockProof,
-    sort,
 };
 
 /// Maximum size of the steps that stay in memory, in bytes. A larger plan goes to a temporary file. If that fails, it

@@ -18,8 +18,8 @@ use crate::{
         JsonObject,
         entry_json::{self, Values},
     },
+    base::proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     cli::{client::Client, keys::text::shown},
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
 /// Saves each plan in a file, and returns the advice for the user. Returns `None` if a second revert can still work.

@@ -1,7 +1,7 @@
 //! Tests of the findings of `migrate check`.
 
 use super::*;
-use crate::proto::{authpb, etcdserverpb::AlarmMember};
+use crate::base::proto::{authpb, etcdserverpb::AlarmMember};
 
 const CAPACITY: Capacity = Capacity { quota_bytes: Some(1_000), key_memory_bytes: 1_000 };
 

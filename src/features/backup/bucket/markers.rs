@@ -8,11 +8,11 @@ use tokio::time::Instant;
 
 use super::{Bucket, DELETED_OBJECTS_MAX};
 use crate::{
-    client::with_causes,
     features::backup::{
         BackupError, Timeline,
         marker::{MARKERS_FOLDER, Marker, MarkerName},
     },
+    net::with_causes,
 };
 
 /// Number of the newest markers that a list always has. They fit into one response of S3.

@@ -9,12 +9,12 @@ use std::{
 
 use crate::{
     features::backup::{Kind, Location, Object, Retries, Timeline},
-    mvcc::Position,
+    store::mvcc::Position,
 };
 
 #[tokio::test]
 async fn syncs_the_parts_of_an_upload() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let dir = tempfile::Builder::new().prefix("a b#1").tempdir().unwrap();
     let (bucket, timeline) =
         (Location::Directory(dir.path().into()).open(false, Retries::Few).unwrap(), Timeline { lineage: 1, branch: 1 });
@@ -33,7 +33,7 @@ async fn syncs_the_parts_of_an_upload() {
 
 #[tokio::test]
 async fn removes_the_abandoned_uploads_of_all_timelines() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
     let bucket = Location::Directory(dir.path().into()).open(false, Retries::Few).unwrap();
     let files = [
@@ -57,7 +57,7 @@ async fn removes_the_abandoned_uploads_of_all_timelines() {
 
 #[tokio::test]
 async fn other_users_cannot_read_an_upload_at_any_time() {
-    crate::clock::watchdog::arm();
+    crate::base::clock::watchdog::arm();
     let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o777;
     for (root_mode, allowed) in [(0o755, 0o700), (0o2775, 0o770)] {
         let dir = tempfile::tempdir().unwrap();

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
-    clock::{Clock as _, ManualClock, SystemClock},
+    base::clock::{Clock as _, ManualClock, SystemClock},
     features::backup::{Identities, Reader, Recipients, Writer, bucket::Bucket, clock::BucketClock},
 };
 

@@ -6,10 +6,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{faulty_store::FaultyStore, state};
 use crate::{
-    apply::fixture::{self, Fixture},
+    base::proto::{etcdserverpb as pb, revgatepb::command::Request},
     features::backup::{Target, Timeline, names::Object},
-    mvcc::{Batch, Position},
-    proto::{etcdserverpb as pb, revgatepb::command::Request},
+    store::{
+        apply::fixture::{self, Fixture},
+        mvcc::{Batch, Position},
+    },
 };
 
 const TIMELINE: Timeline = Timeline { lineage: 1, branch: 1 };

@@ -3,12 +3,13 @@
 use std::{path::Path, sync::Arc};
 
 use crate::{
-    bolt::Db,
-    disk::{Disk, RealDisk},
+    base::proto::mvccpb::KeyValue,
     features::backup::{BackupError, Reader, Rebuilt, Target, Timeline},
-    mvcc,
-    mvcc::{KeyRange, Tables},
-    proto::mvccpb::KeyValue,
+    store::{
+        bolt::Db,
+        disk::{Disk, RealDisk},
+        mvcc::{self, KeyRange, Tables},
+    },
 };
 
 #[derive(Debug)]

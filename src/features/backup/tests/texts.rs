@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ffi::OsString, fs};
 
 use crate::{
     features::backup::{Kind, Location, Recipients, Retries, Timeline, names::Object, s3},
-    mvcc::Position,
+    store::mvcc::Position,
 };
 
 #[test]

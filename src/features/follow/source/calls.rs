@@ -9,7 +9,7 @@ use super::{
     Session, SourceError,
     session::{AUTHENTICATE, WATCH},
 };
-use crate::{
+use crate::base::{
     error::ApiError,
     proto::{
         authpb::{Role, User},

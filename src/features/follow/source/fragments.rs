@@ -9,7 +9,10 @@ use http_body_util::{BodyStream, StreamBody};
 use hyper::Response;
 use tonic::{Status, body::Body};
 
-use crate::{client::without_status_details, memory::IMPORT_BYTES_MAX, proto::wire::field_length};
+use crate::{
+    base::{memory::IMPORT_BYTES_MAX, proto::wire::field_length},
+    net::without_status_details,
+};
 
 /// Size at which a fragment ends with its current event, in bytes.
 const FRAGMENT_BYTES: usize = 256 << 10;
@@ -80,7 +83,7 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use crate::proto::{
+    use crate::base::proto::{
         etcdserverpb::WatchResponse,
         mvccpb::{Event, KeyValue},
     };

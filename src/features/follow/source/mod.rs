@@ -14,7 +14,7 @@ pub(crate) use self::{
     calls::{freeze_alarm, is_freeze, is_frozen_by_another},
     session::{Session, Source},
 };
-use crate::error::ApiError;
+use crate::base::error::ApiError;
 
 /// A failed call.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]

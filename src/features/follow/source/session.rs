@@ -29,12 +29,8 @@ use tower::{service_fn, util::MapResponse};
 
 use super::{SourceError, fragments::in_fragments};
 use crate::{
-    client::{Dial, codec::BytesCodec, without_status_details},
-    config::FollowConfig,
-    error::ApiError,
-    memory::IMPORT_BYTES_MAX,
-    proto::etcdserverpb as pb,
-    sync::Mutex,
+    base::{config::FollowConfig, error::ApiError, memory::IMPORT_BYTES_MAX, proto::etcdserverpb as pb, sync::Mutex},
+    net::{Dial, grpc_codec::BytesCodec, without_status_details},
 };
 
 /// Time limit for the connection, and for the first login.

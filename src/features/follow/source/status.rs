@@ -5,7 +5,7 @@ use std::{error::Error, iter};
 use tonic::{Code, ConnectError, Status};
 
 use super::SourceError;
-use crate::error::ApiError;
+use crate::base::error::ApiError;
 
 /// The errors that etcd's calls for keys, leases and users can return. Their texts identify them.
 const KNOWN: [ApiError; 28] = [
@@ -77,7 +77,7 @@ mod tests {
     use tonic::body::Body;
 
     use super::*;
-    use crate::client::without_status_details;
+    use crate::net::without_status_details;
 
     #[test]
     fn only_known_refusals_count_as_without_effect() {
@@ -95,7 +95,7 @@ mod tests {
 
     #[tokio::test]
     async fn malformed_status_details_do_not_reach_tonic() {
-        crate::clock::watchdog::arm();
+        crate::base::clock::watchdog::arm();
         let status = [(Status::GRPC_STATUS, "3"), (Status::GRPC_STATUS_DETAILS, "!")];
         let headers: HeaderMap = status.into_iter().map(|(name, value)| (name, value.parse().unwrap())).collect();
         let body = Full::from("x").with_trailers(std::future::ready(Some(Ok(headers.clone()))));

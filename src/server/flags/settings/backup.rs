@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{FlagError, invalid};
 use crate::{
-    config::BackupConfig,
+    base::config::BackupConfig,
     features::backup::{Location, Recipients, Retries},
     server::flags::{backup::BackupFlags, flag_values::items},
 };

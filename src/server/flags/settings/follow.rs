@@ -4,8 +4,7 @@
 
 use super::{FlagError, invalid};
 use crate::{
-    config::FollowConfig,
-    input::text::without_line_break,
+    base::{config::FollowConfig, input::text::without_line_break},
     server::flags::{
         follow::{FollowFlags, HIDDEN_PASSWORD},
         urls,

@@ -2,7 +2,7 @@
 
 use super::FlagError;
 use crate::{
-    config::InitialCluster,
+    base::{config::InitialCluster, sort},
     server::{
         flags::{
             serve::{ClusterState, PEER_URL_DEFAULT, ServeFlags},
@@ -10,7 +10,6 @@ use crate::{
         },
         has_data,
     },
-    sort,
 };
 
 /// Returns the initial members. If the list does not fit this member and the member has data, corrects the list, and

@@ -5,7 +5,7 @@ use std::env;
 use url::Url;
 
 use super::{FlagError, invalid};
-use crate::{config::OidcConfig, server::flags::oidc::OidcFlags};
+use crate::{base::config::OidcConfig, server::flags::oidc::OidcFlags};
 
 /// Returns the settings, or `None` without an issuer.
 pub(super) fn oidc(flags: &OidcFlags) -> Result<Option<OidcConfig>, FlagError> {

@@ -4,7 +4,7 @@ use clap::FromArgMatches as _;
 
 use super::*;
 use crate::{
-    config::{Allowed, AuthTokens, TlsFiles, TlsVersion, Transport},
+    base::config::{Allowed, AuthTokens, TlsFiles, TlsVersion, Transport},
     server::flags::serve::LogFormat,
 };
 

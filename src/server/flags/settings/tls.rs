@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use super::{FlagError, invalid, within};
 use crate::{
-    config::{ListenUrl, Settings, TlsFiles, TlsPolicy, TlsVersion},
+    base::config::{ListenUrl, Settings, TlsFiles, TlsPolicy, TlsVersion},
     server::flags::{flag_values, serve::ServeFlags, tls::TlsVersionName},
 };
 

@@ -1,6 +1,6 @@
 //! Settings for the export of traces.
 
-use crate::{config::TracingConfig, input::lowercase_scheme};
+use crate::base::{config::TracingConfig, input::lowercase_scheme};
 
 use super::{FlagError, invalid, within};
 use crate::server::flags::serve::ServeFlags;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use crate::{
-    config::{Allowed, ConsoleConfig, FirstStart, ListenUrl, PeerConfig, TlsPolicy, Transport},
+    base::config::{Allowed, ConsoleConfig, FirstStart, ListenUrl, PeerConfig, TlsPolicy, Transport},
     server::flags::serve::{ClusterState, PEER_URL_DEFAULT},
 };
 
-use crate::input::parse_bool;
+use crate::base::input::parse_bool;
 
 use super::{FlagError, at_least, invalid, tls};
 use crate::server::flags::{

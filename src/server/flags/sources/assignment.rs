@@ -9,7 +9,7 @@ use super::{
     names::{Target, context_text, long_name},
     values,
 };
-use crate::{input::parse_bool, server::flags::etcd_flags::EXPERIMENTAL};
+use crate::{base::input::parse_bool, server::flags::etcd_flags::EXPERIMENTAL};
 
 /// A value from one source.
 #[derive(Clone, Debug)]

@@ -11,7 +11,7 @@ use super::{
     Assignment, Origin,
     names::{Target, find_target},
 };
-use crate::input::parse_bool;
+use crate::base::input::parse_bool;
 
 /// Removes the settings from `words` and returns them. Other words stay, so that clap handles or reports them.
 pub(super) fn take_settings<'a>(

@@ -3,7 +3,7 @@
 //! Keys in a section such as etcd's `client-transport-security:` get its name as a prefix. Features that flags cannot
 //! express, such as nested lists, fail with the line number.
 
-use crate::input::{
+use crate::base::input::{
     tree::{Field, FileError, Node, invalid},
     yaml,
 };

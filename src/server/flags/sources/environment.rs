@@ -8,7 +8,7 @@ use super::{
     Assignment, Origin,
     names::{find_target, most_similar},
 };
-use crate::sort;
+use crate::base::sort;
 
 /// Prefix of revgate's variables.
 pub(super) const VARIABLE_PREFIX: &str = "REVGATE_";

@@ -10,7 +10,7 @@ use super::{
     names::{Target, find_target, most_similar},
 };
 use crate::{
-    input::{is_plain_number, text},
+    base::input::{is_plain_number, text},
     server::flags::etcd_flags::Class,
 };
 

@@ -14,7 +14,7 @@ use percent_encoding::percent_decode_str;
 
 use super::{Assignment, Merger, Origin, Variables, names::find_target};
 use crate::{
-    config::TracingConfig,
+    base::config::TracingConfig,
     server::flags::settings::tracing::{SAMPLING_RATE_MAX, endpoint},
 };
 

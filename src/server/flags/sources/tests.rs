@@ -40,7 +40,7 @@ fn setting<'a>(merged: &'a MergedFlags, name: &str) -> (Option<&'a str>, String)
 }
 
 /// Returns the settings that a member would get.
-fn config_of(merged: &MergedFlags) -> Result<crate::config::Settings, String> {
+fn config_of(merged: &MergedFlags) -> Result<crate::base::config::Settings, String> {
     let flags = <ServeFlags>::from_arg_matches(innermost(&merged.matches)).expect("what was read");
     merged.to_settings(&flags)
 }
@@ -372,7 +372,7 @@ fn errors_in_variables_name_the_variable() {
 
 #[test]
 fn sizes_and_retentions_may_have_units() {
-    use crate::config::AutoCompaction;
+    use crate::base::config::AutoCompaction;
     let merged = read_file("quota-backend-bytes: 8GiB\nauto-compaction-retention: 7d\n").expect("settings");
     let config = config_of(&merged).expect("a member's settings");
     assert_eq!(config.quota_backend_bytes, 8 << 30);
@@ -463,7 +463,7 @@ fn the_name_of_a_member_is_not_a_boolean_for_force_new_cluster() {
 fn reads_the_password_of_root_and_never_shows_it() {
     let merged = read_with("", &[], &["REVGATE_ROOT_PASSWORD=-open, sesame\n"]).expect("settings");
     let settings = config_of(&merged).expect("a password");
-    assert_eq!(settings.root_password, Some(crate::config::RootPassword::Text("-open, sesame".into())));
+    assert_eq!(settings.root_password, Some(crate::base::config::RootPassword::Text("-open, sesame".into())));
     assert_eq!(setting(&merged, "root-password"), (Some("(hidden)"), "REVGATE_ROOT_PASSWORD".to_owned()));
     assert!(!format!("{settings:?} {:?}", merged.warnings).contains("sesame"));
     for (flags, password, expected) in [

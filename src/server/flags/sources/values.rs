@@ -5,7 +5,7 @@ use std::{any::TypeId, time::Duration};
 use clap::Arg;
 
 use super::names::long_name;
-use crate::{input::is_plain_number, server::flags::follow::HIDDEN_PASSWORD};
+use crate::{base::input::is_plain_number, server::flags::follow::HIDDEN_PASSWORD};
 
 /// Flags for which an empty value is a value, which overrides other sources.
 const MAY_BE_EMPTY: [&str; 10] = [

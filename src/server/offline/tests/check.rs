@@ -1,7 +1,7 @@
 //! Tests of the results of check, inspect and status.
 
 use super::*;
-use crate::mvcc::Revision;
+use crate::store::mvcc::Revision;
 
 #[test]
 fn reports_an_intact_file_without_changing_it() {
@@ -72,7 +72,7 @@ fn the_status_counts_existing_keys() {
     let path = sample(dir.path(), true);
     let status = snapshot_status(&disk(), &path).unwrap();
     let (store, _) = open(&path).unwrap();
-    let mut cursor = store.range(&crate::mvcc::RangeQuery::all(everything())).unwrap();
+    let mut cursor = store.range(&crate::store::mvcc::RangeQuery::all(everything())).unwrap();
     let mut keys = 0;
     while cursor.next_chunk(1000, &mut |_| keys += 1).unwrap() {}
     assert_eq!((status.file.revision, status.file.total_keys), (store.revision(), keys));
@@ -133,7 +133,7 @@ fn finds_records_that_contradict_the_history() {
     let db = Db::open(disk(), &path, &bolt::Options { map_bytes_max: 1 << 30 }).unwrap();
     let mut tx = db.write().unwrap();
     let pair = |key: &[u8], create: i64, modified: i64, version: i64| {
-        crate::proto::mvccpb::KeyValue {
+        crate::base::proto::mvccpb::KeyValue {
             key: Bytes::copy_from_slice(key),
             create_revision: create,
             mod_revision: modified,

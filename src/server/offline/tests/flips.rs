@@ -10,7 +10,7 @@ use std::{collections::HashMap, ops::ControlFlow, thread};
 use fastrand::Rng;
 
 use super::*;
-use crate::mvcc::{ChangeSet, RangeQuery};
+use crate::store::mvcc::{ChangeSet, RangeQuery};
 
 const FLIPS_DEFAULT: usize = 60;
 const SEED_DEFAULT: u64 = 4;
@@ -22,7 +22,7 @@ const PAGE_BYTES: usize = 4096;
 #[derive(Debug, PartialEq)]
 struct Reading {
     revisions: (i64, i64),
-    pairs: Vec<Vec<crate::proto::mvccpb::KeyValue>>,
+    pairs: Vec<Vec<crate::base::proto::mvccpb::KeyValue>>,
     changes: Vec<String>,
     buckets: Vec<Vec<(Bytes, Bytes)>>,
     leased: Vec<(i64, Bytes)>,
@@ -34,7 +34,7 @@ fn change_text(set: &ChangeSet) -> String {
 
 fn read_all(path: &Path) -> Result<(Store, Reading), String> {
     let (store, restored) = open(path)?;
-    let said = |error: crate::mvcc::MvccError| error.to_string();
+    let said = |error: crate::store::mvcc::MvccError| error.to_string();
     let (first, last) = (store.compact_revision(), store.revision());
     let mut pairs = Vec::new();
     for at in 0..4 {
@@ -65,7 +65,7 @@ fn read_all(path: &Path) -> Result<(Store, Reading), String> {
 
 /// Writes, compacts, closes and reopens the store. The operations may fail, but they must terminate.
 fn write_on(store: &Store, path: &Path) -> Result<(), String> {
-    let said = |error: crate::mvcc::MvccError| error.to_string();
+    let said = |error: crate::store::mvcc::MvccError| error.to_string();
     for number in (0..KEYS + 20).step_by(9) {
         let mut txn = store.write();
         txn.get(&key(number)).map_err(said)?;
@@ -214,7 +214,7 @@ fn detects_flipped_bits_that_change_the_data() {
     });
     let mut last = None;
     let ends = loop {
-        crate::clock::watchdog::arm();
+        crate::base::clock::watchdog::arm();
         match progress.recv_timeout(FLIP_MAX) {
             Ok(ControlFlow::Continue(flip)) => last = Some(flip),
             Ok(ControlFlow::Break(ends)) => break ends,

@@ -17,15 +17,15 @@ use tempfile::TempDir;
 
 use super::{error::OfflineError, *};
 use crate::{
-    apply::Alarms,
-    bolt::{self, Db},
-    clock::SystemClock,
-    disk::{Disk, RealDisk},
-    lease::Lessor,
-    members::{Member, Members},
-    metrics::Metrics,
-    mvcc::{BucketWrite, KeyRange, LogPosition, Restored, Store, StoreOptions, buckets},
-    proto::authpb,
+    base::{clock::SystemClock, metrics::Metrics, proto::authpb},
+    store::{
+        apply::Alarms,
+        bolt::{self, Db},
+        disk::{Disk, RealDisk},
+        lease::Lessor,
+        members::{Member, Members},
+        mvcc::{BucketWrite, KeyRange, LogPosition, Restored, Store, StoreOptions, buckets},
+    },
 };
 
 const RESULT_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -156,7 +156,7 @@ fn with_hash(path: &Path) -> Vec<u8> {
 
 /// Returns the key of a stored alarm. These tests only need the record, not the module that raises alarms.
 fn alarm_key() -> Vec<u8> {
-    let alarm = crate::proto::etcdserverpb::AlarmMember { member_id: 7, alarm: 1 };
+    let alarm = crate::base::proto::etcdserverpb::AlarmMember { member_id: 7, alarm: 1 };
     let key = alarm.encode_to_vec();
     assert!(Alarms::check_record(&key).is_ok());
     key

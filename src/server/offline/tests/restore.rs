@@ -1,7 +1,7 @@
 //! Tests of members restored from a snapshot or a data file.
 
 use super::*;
-use crate::members;
+use crate::store::members;
 
 fn options(file: &Path, data_dir: &Path) -> RestoreOptions {
     RestoreOptions {
@@ -10,7 +10,7 @@ fn options(file: &Path, data_dir: &Path) -> RestoreOptions {
         name: "restored".into(),
         members: [("restored".into(), vec!["http://b:1".into()])].into(),
         cluster_token: "token".into(),
-        jump: crate::mvcc::JumpPlan::Keep,
+        jump: crate::store::mvcc::JumpPlan::Keep,
         skip_hash_check: false,
         wal_dir: None,
         source_wal_dir: None,
@@ -28,7 +28,7 @@ fn keeps_keys_leases_and_users_but_not_the_old_identity() {
     let path = sample(dir.path(), true);
     let (store, before) = open(&path).unwrap();
     let member_id = members::member_id(&["http://b:1".into()], "token");
-    let own_alarm = crate::proto::etcdserverpb::AlarmMember { member_id, alarm: 1 }.encode_to_vec();
+    let own_alarm = crate::base::proto::etcdserverpb::AlarmMember { member_id, alarm: 1 }.encode_to_vec();
     store.stage(vec![write(buckets::ALARM, own_alarm, "")]);
     store.end_entry(LogPosition { term: 1, index: 4 });
     flush(&store).unwrap();
@@ -81,7 +81,7 @@ fn a_bump_raises_the_revision_and_compacts_the_history() {
     let path = sample(dir.path(), true);
     let revision = snapshot_status(&disk(), &path).unwrap().file.revision;
     let data_dir = dir.path().join("data");
-    let options = RestoreOptions { jump: crate::mvcc::JumpPlan::Bump(1000), ..options(&path, &data_dir) };
+    let options = RestoreOptions { jump: crate::store::mvcc::JumpPlan::Bump(1000), ..options(&path, &data_dir) };
     let report = restore_file(&disk(), &options, &|_, _| ()).unwrap();
     assert_eq!(report.revisions.after, revision + 1000);
     let db = data_dir.join("member/snap/db");
@@ -104,7 +104,8 @@ fn refuses_a_bump_that_leaves_too_few_revisions() {
     let path = sample(dir.path(), true);
     let data_dir = dir.path().join("data");
     for revisions in [i64::MAX, i64::MAX - 10_000, i64::MAX / 2, 0, -1] {
-        let options = RestoreOptions { jump: crate::mvcc::JumpPlan::Bump(revisions), ..options(&path, &data_dir) };
+        let options =
+            RestoreOptions { jump: crate::store::mvcc::JumpPlan::Bump(revisions), ..options(&path, &data_dir) };
         let error = restore_file(&disk(), &options, &|_, _| ()).unwrap_err().to_string();
         assert!(error.contains(&format!("cannot jump ahead by {revisions}: choose a number from 1 to ")), "{error}");
         assert!(!data_dir.exists(), "no file was created");

@@ -11,13 +11,11 @@ use super::{
     machine::{BALANCE, Files, Machine, copy_dir},
 };
 use crate::{
-    config::Settings,
-    error::ApiError,
-    member::Mode,
-    members::FEATURE_LEVEL,
-    proto::etcdserverpb as pb,
+    base::{config::Settings, error::ApiError, proto::etcdserverpb as pb},
+    cluster::node::Mode,
     server::tests::config,
     service::tests::{clock::Clocks, cluster::simulate},
+    store::members::FEATURE_LEVEL,
 };
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);

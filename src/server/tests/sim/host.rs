@@ -19,18 +19,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     api::PeerServer,
-    apply::ReplicatedState,
-    client::{Dial, Socket},
-    clock::Clock,
-    config::Settings,
-    consensus::{Consensus, ConsensusError, pause::Pause, sim::LogDisk},
-    disk::Disk,
-    members::Members,
-    metrics::Metrics,
+    base::{clock::Clock, config::Settings, metrics::Metrics},
+    cluster::consensus::{Consensus, ConsensusError, pause::Pause, sim::LogDisk},
+    net::{Dial, Socket},
     server::{
         MemberError,
         host::{Host, Priority, RaftParts},
     },
+    store::{apply::ReplicatedState, disk::Disk, members::Members},
 };
 
 type Port = Box<dyn Fn() -> Option<DuplexStream> + Send>;

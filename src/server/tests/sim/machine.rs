@@ -15,16 +15,14 @@ use tracing::Instrument as _;
 
 use super::host::{Network, SimHost};
 use crate::{
-    apply::ReplicatedState,
-    clock::Clock,
-    config::Settings,
-    consensus::pause::Pause,
-    disk::sim::{Call, EIO, Failure, Fault, SimDisk},
-    error::ApiError,
-    metrics::Metrics,
-    proto::etcdserverpb as pb,
+    base::{clock::Clock, config::Settings, error::ApiError, metrics::Metrics, proto::etcdserverpb as pb},
+    cluster::consensus::pause::Pause,
     server::{MemberError, lifecycle::Lifecycle},
     service::{Caller, Services, read_error},
+    store::{
+        apply::ReplicatedState,
+        disk::sim::{Call, EIO, Failure, Fault, SimDisk},
+    },
 };
 
 /// The value that tests damage, and its damaged form.

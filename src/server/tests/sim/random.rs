@@ -12,12 +12,12 @@ use super::{
     machine::{Files, Machine},
 };
 use crate::{
-    error::ApiError,
-    mvcc::{BucketWrite, buckets},
+    base::error::ApiError,
     service::tests::{
         cluster::seeds,
         history::{History, Operation, Outcome},
     },
+    store::mvcc::{BucketWrite, buckets},
 };
 
 const EVENTS_PER_RUN: usize = 8;

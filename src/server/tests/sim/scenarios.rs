@@ -9,13 +9,11 @@ use super::{
     machine::{BALANCE, Files, Machine, copy_dir},
 };
 use crate::{
-    error::ApiError,
-    member::Mode,
-    memory::CACHE_BYTES_MAX,
-    mvcc::{BucketWrite, buckets},
-    proto::etcdserverpb::AlarmType,
+    base::{error::ApiError, memory::CACHE_BYTES_MAX, proto::etcdserverpb::AlarmType},
+    cluster::node::Mode,
     server::repair::kept,
     service::tests::cluster::seeds,
+    store::mvcc::{BucketWrite, buckets},
 };
 
 /// Runs a test with the leader and two followers.

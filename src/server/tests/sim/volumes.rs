@@ -9,14 +9,16 @@ use super::{
     machine::{BALANCE, Machine},
 };
 use crate::{
-    disk::{
-        RealDisk,
-        sim::{Call, EIO, Failure, Fault},
-    },
-    member::Mode,
-    proto::etcdserverpb as pb,
+    base::proto::etcdserverpb as pb,
+    cluster::node::Mode,
     service::tests::cluster::seeds,
-    wal::Wal,
+    store::{
+        disk::{
+            RealDisk,
+            sim::{Call, EIO, Failure, Fault},
+        },
+        wal::Wal,
+    },
 };
 
 /// Hides the files of a stopped member, so that it starts on the disk below its mount point.

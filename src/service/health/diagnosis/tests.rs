@@ -2,10 +2,12 @@
 
 use super::*;
 use crate::{
-    consensus::Follower,
-    mvcc::{CompactionProgress, OpenRead, OpenReads, ReclaimStatus},
+    cluster::consensus::Follower,
     service::health::pipeline::{Indexes, StorageUsage},
-    watch::{HubReport, StreamClient, StreamReport},
+    store::{
+        mvcc::{CompactionProgress, OpenRead, OpenReads, ReclaimStatus},
+        watch::{HubReport, StreamClient, StreamReport},
+    },
 };
 
 /// Returns the report of a healthy member.

@@ -15,19 +15,25 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::{
-    apply::{
-        Applier, ReplicatedState,
-        fixture::{MEMBER_ID, command, config, open_state, put},
+    base::{
+        clock::{Clock, ManualClock},
+        error::ApiError,
+        metrics::{Detail, Metrics, Time},
+        proto::etcdserverpb as pb,
     },
-    clock::{Clock, ManualClock},
-    consensus::{Consensus, ConsensusOptions, NoPeers},
-    disk::sim::{Call, SimDisk},
-    error::ApiError,
-    member::Caller,
-    metrics::{Detail, Metrics, Time},
-    mvcc::{CompactionPhase, ReadKind},
-    proto::etcdserverpb as pb,
+    cluster::{
+        consensus::{Consensus, ConsensusOptions, NoPeers},
+        node::Caller,
+    },
     service::{BackgroundTasks, Services, Severity, diagnose, health::diagnosis::Finding},
+    store::{
+        apply::{
+            Applier, ReplicatedState,
+            fixture::{MEMBER_ID, command, config, open_state, put},
+        },
+        disk::sim::{Call, SimDisk},
+        mvcc::{CompactionPhase, ReadKind},
+    },
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -340,7 +346,7 @@ async fn reports_a_full_disk() {
     let rig = Rig::start(-1).await;
     rig.file_disk.set_full(true);
     let refused = rig.consensus.propose(command(put("key", &"v".repeat(1 << 20)))).await;
-    assert!(matches!(refused, Err(crate::error::ApiError::DiskFull(_))), "{refused:?}");
+    assert!(matches!(refused, Err(crate::base::error::ApiError::DiskFull(_))), "{refused:?}");
     let (_, findings) = rig.report().await;
     assert_eq!((findings[0].code, findings[0].severity), ("disk_full", Severity::Critical), "{findings:?}");
     rig.stop().await;

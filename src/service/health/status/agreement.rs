@@ -6,7 +6,7 @@ use super::{
     findings::{ClusterFinding, names},
     view::{ClusterView, MemberView},
 };
-use crate::{input::format_age, sort};
+use crate::base::{input::format_age, sort};
 
 /// Largest difference between two clocks that is not reported, in milliseconds. etcd has the same limit.
 const CLOCK_OFFSET_MILLIS_MAX: u64 = 1_000;

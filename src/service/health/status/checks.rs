@@ -6,7 +6,7 @@ use super::{
     findings::{ClusterFinding, names},
     view::{ClusterView, MemberView},
 };
-use crate::proto::profile::MemberCheck;
+use crate::base::proto::profile::MemberCheck;
 
 const PASSED: &str = "passed";
 const FAILED: &str = "failed";

@@ -6,8 +6,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{StatusService, view::MemberView};
 use crate::{
-    member::Caller,
-    proto::profile::{Departure, Profile},
+    base::proto::profile::{Departure, Profile},
+    cluster::node::Caller,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::{input::format_bytes, member::Core, proto::peerpb::member_report::Finding, space::Fullness};
+use crate::{
+    base::{input::format_bytes, proto::peerpb::member_report::Finding},
+    cluster::node::Core,
+    store::space::Fullness,
+};
 
 pub(super) const DISK_FULL_CODE: &str = "disk_full";
 /// Interval at which a member that lacks space asks for the size of its leader.

@@ -10,14 +10,16 @@ use super::{
     view::{ClusterView, MemberState, MemberView, snapshot_progress},
 };
 use crate::{
-    features::repair::describe_choices,
-    input::format_age,
-    proto::{
-        etcdserverpb::AlarmType,
-        peerpb::{MemberReport, member_report as part},
+    base::{
+        input::format_age,
+        proto::{
+            etcdserverpb::AlarmType,
+            peerpb::{MemberReport, member_report as part},
+        },
+        sort,
     },
+    features::repair::describe_choices,
     service::{Severity, health::diagnosis::APPLY_LAG_ENTRIES_MIN},
-    sort,
 };
 
 const DAY_SECS: u64 = 86_400;

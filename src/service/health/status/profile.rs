@@ -7,14 +7,16 @@ use super::{
     text::one_line,
 };
 use crate::{
-    config::{AuthTokens, AutoCompaction},
-    features::Health,
-    limits::Limit,
-    member::{Core, Mode},
-    proto::{
-        peerpb::{MemberReport, member_report::Finding},
-        profile::{Hold, MemberCheck, Profile},
+    base::{
+        config::{AuthTokens, AutoCompaction},
+        proto::{
+            peerpb::{MemberReport, member_report::Finding},
+            profile::{Hold, MemberCheck, Profile},
+        },
     },
+    cluster::node::{Core, Mode},
+    features::Health,
+    store::limits::Limit,
 };
 
 const LIMIT_CODE: &str = "limit_near";

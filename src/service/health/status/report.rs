@@ -10,12 +10,14 @@ use tokio::time::Instant;
 
 use super::text::one_line;
 use crate::{
+    base::{
+        proto::peerpb::{self as pb, member_report as part},
+        sort,
+    },
+    cluster::node::{Core, space_rule::Limit},
     features::{Features, repair::DamageReport},
-    member::{Core, space_rule::Limit},
-    proto::{peerpb as pb, peerpb::member_report as part},
     service::{Severity, diagnose, health::pipeline::PipelineReport},
-    sort,
-    space::Fullness,
+    store::space::Fullness,
 };
 
 /// Maximum number of items in a list of a report.
@@ -86,7 +88,7 @@ pub(super) fn create(
     });
     bounded(pb::MemberReport {
         name: core.settings.name.clone(),
-        version: crate::version::WITH_BUILD.into(),
+        version: crate::base::version::WITH_BUILD.into(),
         uptime_secs: details.member.uptime.as_secs(),
         leader: details.leader,
         term: details.term,

@@ -4,12 +4,12 @@ use bytes::Bytes;
 
 use super::{view::MemberState, *};
 use crate::{
-    features::repair::DamageReport,
-    proto::{
+    base::proto::{
         etcdserverpb::AlarmType,
         peerpb::member_report as part,
         profile::{MemberCheck, WAITING_MODE},
     },
+    features::repair::DamageReport,
     service::Severity,
 };
 

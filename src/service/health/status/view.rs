@@ -5,15 +5,17 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::text::one_line;
 use crate::{
-    features::upgrade::UpgradeStatus,
-    members::Member,
-    proto::{
-        etcdserverpb::AlarmType,
-        peerpb::{MemberReport, member_report as part},
-        profile::{Profile, WAITING_MODE},
+    base::{
+        proto::{
+            etcdserverpb::AlarmType,
+            peerpb::{MemberReport, member_report as part},
+            profile::{Profile, WAITING_MODE},
+        },
+        sort,
     },
+    features::upgrade::UpgradeStatus,
     service::{format_bytes, health::diagnosis::APPLY_LAG_ENTRIES_MIN},
-    sort,
+    store::members::Member,
 };
 
 /// Codes of the findings of a member that cannot store log entries.

@@ -17,18 +17,22 @@ use super::super::{
     cluster::{Cluster, Conditions, Extension, Flags},
 };
 use crate::{
-    apply::ReplicatedState,
-    bolt::{self, Db},
-    config::{BackupConfig, Settings},
-    consensus::restored_voters,
-    disk::RealDisk,
+    base::{
+        config::{BackupConfig, Settings},
+        metrics::Metrics,
+    },
+    cluster::consensus::restored_voters,
     features::{
         backup::{Rebuilt, tests::faulty_store::FaultyStore},
         follow::Link,
     },
-    metrics::Metrics,
-    mvcc,
     service::Services,
+    store::{
+        apply::ReplicatedState,
+        bolt::{self, Db},
+        disk::RealDisk,
+        mvcc,
+    },
 };
 
 /// Skew of a clock that is right. Smaller ones are behind.

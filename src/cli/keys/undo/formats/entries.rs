@@ -13,13 +13,11 @@ use serde_json::{Value, value::RawValue};
 
 use super::json::cause;
 use crate::{
+    base::{input::Id, proto::mvccpb::KeyValue, sort},
     cli::{
         keys::{target::Target, text::shown},
         output,
     },
-    input::Id,
-    proto::mvccpb::KeyValue,
-    sort,
 };
 
 pub(in crate::cli::keys::undo) const CONTINUED: &str = " ";

@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 
 use crate::{
+    base::input::tree::{Field, FileError, Node, invalid},
     cli::output,
-    input::tree::{Field, FileError, Node, invalid},
 };
 
 const BLANKS: [char; 2] = [' ', '\t'];

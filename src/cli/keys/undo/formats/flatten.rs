@@ -3,9 +3,11 @@
 use serde_json::Value;
 
 use crate::{
+    base::{
+        input::tree::{Field, FileError, Node, invalid},
+        proto::mvccpb::KeyValue,
+    },
     cli::{keys::text::shown, output},
-    input::tree::{Field, FileError, Node, invalid},
-    proto::mvccpb::KeyValue,
 };
 
 /// Maximum size of all full names, in bytes. Each of them repeats the names of its folders.

@@ -5,8 +5,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::{
+    base::input::tree::{Field, FileError, Node, check_depth, check_fields, invalid},
     cli::output::terminal,
-    input::tree::{Field, FileError, Node, check_depth, check_fields, invalid},
 };
 
 /// JSON with comments and trailing commas, as editors and .NET accept it.

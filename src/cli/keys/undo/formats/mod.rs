@@ -14,16 +14,18 @@ pub(super) use self::{
     format::Format,
 };
 use crate::{
+    base::{
+        input::{
+            tree::{FileError, check_unique, invalid},
+            yaml,
+        },
+        proto::mvccpb::KeyValue,
+        sort,
+    },
     cli::{
         keys::{target::Target, text::shown},
         output,
     },
-    input::{
-        tree::{FileError, check_unique, invalid},
-        yaml,
-    },
-    proto::mvccpb::KeyValue,
-    sort,
 };
 
 /// Returns the entries of a text, sorted by key. All of them must belong to `target`. With `must_be_whole`, a file that

@@ -10,9 +10,11 @@ use super::{
     json::{Lines, typed},
 };
 use crate::{
+    base::{
+        input::tree::{FileError, invalid},
+        proto::mvccpb::KeyValue,
+    },
     cli::{keys::text::shown, output},
-    input::tree::{FileError, invalid},
-    proto::mvccpb::KeyValue,
 };
 
 /// An item of `consul kv export`. Consul's HTTP API has capital letters.

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use crate::config::{Settings, TlsPolicy};
+use crate::base::config::{Settings, TlsPolicy};
 
 const SERVER: &str = "--cert-file=c --key-file=k --trusted-ca-file=a --listen-client-urls=https://127.0.0.1:1";
 const PEER: &str = "--peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=a";
