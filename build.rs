@@ -256,7 +256,7 @@ fn json(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
         code,
         "/// Reads and writes a message of each type.\n\
          #[cfg(any(test, fuzzing))]\n\
-         pub(crate) const REWRITERS: &[(&str, fn(&[u8]) -> Result<Vec<u8>, crate::error::ApiError>)] = &[\n{rewriters}];"
+         pub(crate) const REWRITERS: &[(&str, fn(&[u8]) -> Result<Vec<u8>, crate::base::error::ApiError>)] = &[\n{rewriters}];"
     )?;
     Ok(code)
 }
@@ -321,7 +321,7 @@ fn rust_type(message: &MessageDescriptor) -> String {
 /// Returns the Rust path of a type. A nested type is in a module that is named after its parent message.
 fn rust_path(parent: Option<MessageDescriptor>, package: &str, name: &str) -> String {
     let module = parent.map(|parent| format!("{}::", parent.name().to_snake_case())).unwrap_or_default();
-    format!("crate::proto::{}::{module}{}", package.replace('.', "::"), name.to_upper_camel_case())
+    format!("crate::base::proto::{}::{module}{}", package.replace('.', "::"), name.to_upper_camel_case())
 }
 
 fn rust_field(name: &str) -> String {

@@ -4,21 +4,7 @@
 //! A program embeds a member with [`config::Settings::from_flags`] and [`server::Server`], and calls it with
 //! [`server::client`].
 //!
-//! `docs/internals/architecture.md` describes the modules. Each one imports only from later lines of this list:
-//!
-//! 1. `main`, `cli`, [`server`]
-//! 2. `api`
-//! 3. `service`
-//! 4. `features`
-//! 5. `member`
-//! 6. `consensus`, `client`, `task`
-//! 7. `apply`
-//! 8. `lease`, `auth`, `watch`, `members`
-//! 9. `mvcc`
-//! 10. `wal`, `bolt`
-//! 11. `disk`, `usage`, `limits`, `space`
-//! 12. `proto`, [`config`], `error`, `clock`, `background`, `metrics`, `memory`, `sha256`, `input`, `kubernetes`,
-//!     `compression`, `shell`, `sort`, `sync`, `version`
+//! `docs/internals/architecture.md` describes the private modules and their layers.
 
 mod api;
 mod base;
@@ -35,3 +21,8 @@ pub mod testing;
 /// The entry point of the program.
 #[doc(hidden)]
 pub use self::cli::run;
+
+/// The settings of a member.
+pub mod config {
+    pub use crate::base::config::{InvalidFlags, Settings};
+}

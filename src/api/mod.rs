@@ -64,11 +64,6 @@ use self::{
     routing::accept::{Listener, accept},
     telemetry::record::CallLog,
 };
-pub(crate) use crate::net::{
-    dial::{connect_tcp, dialer},
-    tls::{ClientTls, TlsError},
-    tls_acceptor::{Tls, self_signed::ensure as ensure_self_signed},
-};
 // Formats that the command line shares with the API.
 pub(crate) use self::{
     codec::{
@@ -84,6 +79,7 @@ pub(crate) use self::{
 };
 use crate::{
     base::{config::Settings, input::format_bytes, memory::Use, metrics::Metrics, task},
+    net::tls_acceptor::Tls,
     service::Services,
 };
 

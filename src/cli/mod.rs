@@ -28,9 +28,8 @@ use std::{ffi::OsString, process::ExitCode};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use self::{
-    as_etcd,
     client::leading_options,
-    config_print::{self, ConfigCommand},
+    config_print::ConfigCommand,
     diagnostics::{check, doctor, inspect, status},
     help::manual,
     output::{EXIT_USAGE, failed},

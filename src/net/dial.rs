@@ -8,8 +8,7 @@ use rustix::net::sockopt;
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
-    base::config::FollowConfig,
-    cluster::node::spawn_blocking,
+    base::{config::FollowConfig, task::pool::spawn_blocking},
     net::{
         Dial, Socket,
         tls::{ClientTls, TlsError},

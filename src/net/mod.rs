@@ -1,4 +1,4 @@
-//! Parts that all outgoing connections share. `net/dial.rs` opens the connections.
+//! TLS in both directions, and the parts that all outgoing connections share.
 
 pub(crate) mod dial;
 pub(crate) mod grpc_codec;

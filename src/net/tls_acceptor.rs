@@ -31,8 +31,8 @@ use crate::{
         config::{TlsFiles, TlsPolicy},
         metrics::Metrics,
         sync::Mutex,
+        task::pool::spawn_blocking,
     },
-    cluster::node::spawn_blocking,
     net::tls::{
         CHECK_INTERVAL, ClientVerifier, Port, Revocable, RevocationList, Stamp, TlsError, Trust, certificate, identity,
         pem::authorities, protocols, setup, stamp,

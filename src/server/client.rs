@@ -25,8 +25,9 @@ use crate::{
     base::{
         error::ApiError,
         proto::etcdserverpb::{self as pb, response_op::Response},
+        task::pool::run_blocking,
     },
-    service::{Caller, Count, NameFilter, RangeRead, read_error, run_blocking},
+    service::{Caller, Count, NameFilter, RangeRead, read_error},
 };
 
 /// Number of entries that a range reads from the store at a time.

@@ -5,8 +5,9 @@ use super::{
     listen::{self, Listener, SocketFile},
 };
 use crate::{
-    api::{ClientRequests, HttpServer, Serves, Tls, Tracing},
+    api::{ClientRequests, HttpServer, Serves, Tracing},
     base::{config::Settings, metrics::Metrics},
+    net::tls_acceptor::Tls,
     service::Services,
 };
 

@@ -25,17 +25,16 @@ use super::{
     token_provider,
 };
 use crate::{
-    api::dialer,
     base::{
         config::{OidcConfig, QUOTA_DEFAULT_BYTES, RootPassword, Settings},
         input::text,
         memory::{BORROWED_EVENTS_BYTES_MAX, CATCH_UP_BYTES_MAX, LIMIT_BYTES_MIN, WATCH_STREAM_BYTES_MAX},
         metrics::Metrics,
-        task,
+        task::{self, pool::spawn_blocking},
     },
     cluster::{
         consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
-        node::{Core, spawn_blocking},
+        node::Core,
     },
     features::{
         backup::BackupThreads,
@@ -44,6 +43,7 @@ use crate::{
         repair::{Past, RepairSite as _},
         upgrade::saved_run_time,
     },
+    net::dial::dialer,
     service::{BackgroundTasks, Services},
     store::{
         apply::{Applier, ReplicatedState},

@@ -9,9 +9,10 @@ use std::{
 use thiserror::Error;
 
 use crate::{
-    api::{TlsError, TracingError},
+    api::TracingError,
     base::shell,
     cluster::consensus::ConsensusError,
+    net::tls::TlsError,
     store::{bolt::BoltError, mvcc::MvccError, wal::WalError},
 };
 

@@ -12,7 +12,7 @@ use std::{
 use tracing::{Level, level_filters::LevelFilter};
 use tracing_subscriber::{filter::Targets, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
-use self::malformed_requests::{self, MalformedRequests};
+use self::malformed_requests::MalformedRequests;
 use crate::server::flags::{
     flag_values::items,
     serve::{LogFormat, LogLevel},

@@ -11,8 +11,11 @@ use tokio::time::{Instant, sleep};
 use self::trimming::{Reading, Trimming};
 use super::host::Host;
 use crate::{
-    base::memory::{MemoryAccount, system},
-    cluster::node::{Core, spawn_blocking},
+    base::{
+        memory::{MemoryAccount, system},
+        task::pool::spawn_blocking,
+    },
+    cluster::node::Core,
 };
 
 const READ_INTERVAL: Duration = Duration::from_secs(1);

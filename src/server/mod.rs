@@ -50,9 +50,9 @@ use crate::{
     base::{
         config::Settings,
         metrics::{Detail, Metrics, Time},
+        task::pool::start_blocking_threads,
     },
     cluster::{consensus::ConsensusError, node::WorkKind},
-    service::start_blocking_threads,
     store::disk::{Disk, RealDisk, UnsyncedDisk},
 };
 

@@ -14,7 +14,8 @@ use std::{
 use crate::{api, base::sync, store::limits::LogLimit};
 
 /// The modules that a front end runs for its own client. They change shared state only under a lock.
-const FRONT_END_MODULES: [&str; 8] = ["api", "service", "auth", "client", "kubernetes", "input", "proto", "error"];
+const FRONT_END_PATHS: [&str; 8] =
+    ["api", "service", "net", "store/auth", "base/kubernetes", "base/input", "base/proto", "base/error.rs"];
 /// A client can repeat a panic at will, so each place gets one log line in this time.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
@@ -46,8 +47,7 @@ pub(crate) fn install() {
 /// Returns true for a source file of this program that belongs to no front end. A library counts as part of its caller.
 fn is_in_engine(file: &Path) -> bool {
     let sources = Path::new(file!()).ancestors().nth(2).unwrap_or(Path::new(""));
-    let module = file.strip_prefix(sources).ok().and_then(|path| Path::new(path.iter().next()?).file_stem());
-    module.is_some_and(|module| !FRONT_END_MODULES.iter().any(|front_end| module == *front_end))
+    file.strip_prefix(sources).is_ok_and(|path| !FRONT_END_PATHS.iter().any(|front_end| path.starts_with(front_end)))
 }
 
 #[cfg(test)]
@@ -56,9 +56,16 @@ mod tests {
 
     #[test]
     fn the_engine_is_every_module_that_no_front_end_owns() {
-        for file in ["src/store/mvcc/index/tree.rs", "src/store/apply/mod.rs", "src/base/memory.rs", "src/api_of_tomorrow/mod.rs"] {
+        for file in [
+            "src/store/mvcc/index/tree.rs",
+            "src/store/apply/mod.rs",
+            "src/base/memory.rs",
+            "src/api_of_tomorrow/mod.rs",
+        ] {
             assert!(is_in_engine(Path::new(file)), "{file}");
         }
+        let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+        assert!(FRONT_END_PATHS.iter().all(|path| sources.join(path).exists()));
         for file in ["src/api/kv/page.rs", "src/base/error.rs", "/cargo/registry/src/http-1.6.1/src/uri/mod.rs"] {
             assert!(!is_in_engine(Path::new(file)), "{file}");
         }

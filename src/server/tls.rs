@@ -6,12 +6,14 @@ use hyper::Uri;
 
 use super::error::MemberError;
 use crate::{
-    api::{Tls, ensure_self_signed},
     base::{
         config::{Settings, TlsFiles, TlsPolicy},
         metrics::Metrics,
     },
-    net::tls::{Port, RevocationList},
+    net::{
+        tls::{Port, RevocationList},
+        tls_acceptor::{Tls, self_signed},
+    },
 };
 
 /// Loads the certificates of the listeners for clients and for metrics, unless the member creates them itself. Runs
@@ -63,5 +65,5 @@ fn create<'a>(
     let host = |url: &String| Some(url.parse::<Uri>().ok()?.host()?.trim_matches(['[', ']']).to_owned());
     let mut hosts: BTreeSet<_> = urls.filter(|url| url.starts_with("http")).filter_map(host).collect();
     hosts.extend(["localhost", "127.0.0.1", "::1"].map(String::from));
-    Ok(ensure_self_signed(files, hosts.into_iter().collect(), years)?)
+    Ok(self_signed::ensure(files, hosts.into_iter().collect(), years)?)
 }

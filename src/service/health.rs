@@ -28,8 +28,9 @@ use crate::{
                 health_check_response::ServingStatus,
             },
         },
+        task::pool::run_blocking,
     },
-    cluster::node::{Caller, Core, Mode, ResponseStream, WorkKind, read_error, run_blocking},
+    cluster::node::{Caller, Core, Mode, ResponseStream, WorkKind, read_error},
 };
 
 /// Key that probes read. It does not need to exist.

@@ -38,10 +38,9 @@ use crate::{
             etcdserverpb::{self as pb, range_request::SortTarget, request_op},
             revgatepb::{PageKeySetRequest, command::Request},
         },
+        task::pool::run_blocking,
     },
-    cluster::node::{
-        Caller, ClientKey, Core, FairSemaphore, UnaryResponse, WorkKind, read_error, run_blocking, wrong_outcome,
-    },
+    cluster::node::{Caller, ClientKey, Core, FairSemaphore, UnaryResponse, WorkKind, read_error, wrong_outcome},
     store::{
         apply::{self, Applied, validate},
         members::PAGE_KEY_BYTES,

@@ -17,8 +17,9 @@ use crate::{
             etcdserverpb::{self as pb, downgrade_request::DowngradeAction},
             revgatepb::{DowngradeInfoSetRequest, command::Request},
         },
+        task::pool::run_blocking,
     },
-    cluster::node::{Caller, Core, ResponseStream, WorkKind, read_error, run_blocking, wrong_outcome},
+    cluster::node::{Caller, Core, ResponseStream, WorkKind, read_error, wrong_outcome},
     store::{
         apply::Applied,
         mvcc::{KeysHash, MvccError, STORAGE_VERSION, Store},

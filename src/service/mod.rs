@@ -56,12 +56,8 @@ pub(crate) use self::{
     },
     watch::Refusal as WatchRefusal,
 };
-pub(crate) use crate::{
-    base::input::{format_bytes, format_duration},
-    cluster::node::{
-        Caller, ClientKey, FairPermit, FairSemaphore, ResponseStream, UnaryResponse, check_thread, read_error,
-        run_blocking, start_blocking_threads,
-    },
+pub(crate) use crate::cluster::node::{
+    Caller, ClientKey, FairPermit, FairSemaphore, ResponseStream, UnaryResponse, read_error,
 };
 
 pub(crate) use self::health::status::{ClusterCheck, ClusterFinding, ClusterView, MemberView};

@@ -1,14 +1,14 @@
 //! Checks the sources against the architecture of the crate.
 //!
-//! Every top-level module belongs to a layer, and may only import from lower layers. The same holds for the modules
-//! inside `api`. Import cycles between files are not allowed.
+//! Every module belongs to a layer, and may only import from lower layers. Import cycles between files are not allowed.
 //!
-//! The test also checks that there is no async code below `consensus`, that each library is used only in its module,
-//! that `unsafe` is used in two files only, that files are short and start with a module comment, and that the comment
-//! in `lib.rs` lists every module. Code under `#[cfg(test)]` may import anything, but must not use `unsafe` either.
+//! The test also checks that the store has no async code, that each library is used only in its module, that `unsafe` is
+//! used in two files only, and that files are short and start with a module comment. Code under `#[cfg(test)]` may
+//! import anything, but must not use `unsafe` either.
 
 mod cycles;
 mod layers;
+mod rules;
 mod samples;
 mod scan;
 
@@ -20,10 +20,8 @@ use std::{
 
 use self::{
     cycles::CircularImport,
-    layers::{
-        API_MODULES, ASYNC_LAYER_MIN, FILE_LINES_MAX, GATED_METHODS, LIBRARIES, MODULES, Module, PROST_NAMES_FOR_ALL,
-        UNSAFE_FILES, layer_of, may_import,
-    },
+    layers::{Layers, Module, is_within},
+    rules::{API_USERS_OF_CORE, FILE_LINES_MAX, GATED_METHODS, LIBRARIES, PROST_NAMES_FOR_ALL, UNSAFE_FILES},
     scan::{PathFound, Token},
 };
 
@@ -57,6 +55,15 @@ fn sources_follow_the_architecture() {
     assert!(lines.is_empty(), "{} violations of the architecture:\n{}", lines.len(), lines.join("\n"));
 }
 
+#[test]
+fn every_module_of_the_table_exists() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    for module in Layers::read().modules() {
+        let path = src.join(module.name.replace("::", "/"));
+        assert!(path.is_dir() || path.with_extension("rs").is_file(), "`{}` does not exist", module.name);
+    }
+}
+
 /// Returns all violations in the directory `src`.
 fn check(src: &Path) -> io::Result<Vec<Violation>> {
     let mut sources = Vec::new();
@@ -67,14 +74,12 @@ fn check(src: &Path) -> io::Result<Vec<Violation>> {
         sources.push(Source { file: relative.to_string_lossy().replace('\\', "/"), text, tokens });
     }
     let test_files = test_only_files(&sources);
-    let mut violations = Vec::new();
+    let (layers, mut violations) = (Layers::read(), Vec::new());
     for source in &sources {
         let is_test_only = test_files.iter().any(|place| is_in(&source.file, place));
         check_form(source, is_test_only, &mut violations);
-        if source.file == "lib.rs" {
-            check_map(source, &sources, &mut violations);
-        } else if !is_test_only {
-            check_code(source, &mut violations);
+        if !is_test_only && source.file != "lib.rs" {
+            check_code(source, &layers, &mut violations);
         }
     }
     check_cycles(&sources, &test_files, &mut violations);
@@ -146,98 +151,58 @@ fn check_form(source: &Source, is_test_only: bool, violations: &mut Vec<Violatio
     }
 }
 
-/// Checks that the module comment in `lib.rs` lists every existing top-level module.
-fn check_map(lib: &Source, sources: &[Source], violations: &mut Vec<Violation>) {
-    let map: String = lib.text.lines().filter(|line| line.starts_with("//!")).collect();
-    for module in &MODULES {
-        let is_there = sources.iter().any(|source| {
-            source.file == format!("{}.rs", module.name) || is_in(&source.file, &format!("{}/", module.name))
-        });
-        if is_there && !map.contains(&format!("`{}`", module.name)) {
-            let what = format!("the //! comment does not list the module `{}`", module.name);
-            violations.push(Violation { file: lib.file.clone(), line: 1, what });
-        }
-    }
-}
-
 /// Checks the rules that do not apply to test code.
-fn check_code(source: &Source, violations: &mut Vec<Violation>) {
+fn check_code(source: &Source, layers: &Layers, violations: &mut Vec<Violation>) {
     let mut report = |line, what| violations.push(Violation { file: source.file.clone(), line, what });
-    let name = source.file.split(['/', '.']).next().unwrap_or_default();
-    let Some(module) = MODULES.iter().find(|module| module.name == name) else {
-        report(1, format!("`{name}` has no layer: add it to tests/it/architecture/layers.rs"));
-        return;
+    let here = cycles::module_path(&source.file);
+    let name = here.join("::");
+    let module = match layers.module_of(&name) {
+        Some(module) if module.name == name || !layers.is_group(module.name) => module,
+        // Such a file only declares its modules.
+        None if layers.is_group(&name) && !source.text.contains('{') => return,
+        _ => return report(1, format!("`{name}` has no layer: add it to docs/internals/architecture.md")),
     };
     let code = scan::without_tests(&source.tokens).tokens;
-    if module.layer < ASYNC_LAYER_MIN {
+    if module.is_in("store") || (module.is_in("base") && !module.is_in("base::task")) {
         for token in code.iter().filter(|token| matches!(token.text.as_str(), "async" | "await")) {
-            report(token.line, format!("`{}` below layer {ASYNC_LAYER_MIN}", token.text));
+            report(token.line, format!("`{}` in `{}`", token.text, module.name));
         }
     }
-    for call in code.windows(3).filter(|_| Some(module.layer) > layer_of("member")) {
+    let is_above_gate = layers.module_of("cluster::node").is_some_and(|gate| module.is_above(gate));
+    for call in code.windows(3).filter(|_| is_above_gate) {
         if call[0].text == "consensus" && GATED_METHODS.contains(&call[2].text.as_str()) {
             report(call[2].line, format!("`{}` bypasses the gate: use a method of `Core`", call[2].text));
         }
     }
+    for access in code.windows(3).filter(|_| module.is_in("api") && !API_USERS_OF_CORE.contains(&module.name)) {
+        if access[0].text == "services" && access[2].text == "core" {
+            report(access[2].line, "`services.core` in a front end: call a service".to_owned());
+        }
+    }
     for path in scan::paths(&code) {
-        if let Some(what) = wrong_import(module, &source.file, &path)
-            .or_else(|| wrong_api_import(&source.file, &path))
-            .or_else(|| wrong_library(&source.file, &path))
-        {
+        if let Some(what) = wrong_import(layers, module, &here, &path).or_else(|| wrong_library(&source.file, &path)) {
             report(path.line, what);
         }
     }
 }
 
-/// Returns a description of the violation if a path is a forbidden import of another top-level module.
-fn wrong_import(module: &Module, file: &str, path: &PathFound) -> Option<String> {
-    let parts: Vec<&str> = path.parts.iter().map(String::as_str).collect();
-    let to = match parts.as_slice() {
-        ["crate", to, ..] => *to,
-        ["revgate", to, ..] if module.name == "main" => *to,
-        ["super", ..] => {
-            let climbs = parts.iter().take_while(|part| **part == "super").count();
-            let to = parts.get(climbs)?;
-            // A path that does not reach the crate root stays within the top-level module.
-            if climbs < depth_of(file) || layer_of(to).is_none() {
-                return None;
-            }
-            to
-        }
+/// Returns a description of the violation if a path in the module `here` leads to a layer that is not below `from`.
+fn wrong_import(layers: &Layers, from: &Module, here: &[String], path: &PathFound) -> Option<String> {
+    let climbs = path.parts.iter().take_while(|part| *part == "super").count();
+    let target = match path.parts.split_first()? {
+        (root, rest) if root == "crate" => rest.join("::"),
+        _ if climbs > 0 => [&here[..here.len().checked_sub(climbs)?], &path.parts[climbs..]].concat().join("::"),
         _ => return None,
     };
-    if may_import(module, to) {
+    // Such a path stands in `pub(…)`, and imports nothing.
+    if target.is_empty() || is_within(&here.join("::"), &target) {
         return None;
     }
-    let (here, there) = (module.layer, layer_of(to));
-    Some(match there {
-        Some(there) if there > here => format!("imports `{to}` (layer {there}), which is above layer {here}"),
-        Some(_) => format!("imports `{to}`, which is in the same layer ({here})"),
-        None => format!("imports `{to}`, which has no layer"),
-    })
-}
-
-/// Returns a description of the violation if a path is a forbidden import inside `api`.
-fn wrong_api_import(file: &str, path: &PathFound) -> Option<String> {
-    let from = file.strip_prefix("api/")?.split(['/', '.']).next().filter(|name| *name != "mod")?;
-    let climbs = path.parts.iter().take_while(|part| *part == "super").count();
-    let to = match path.parts.as_slice() {
-        [root, api, to, ..] if root == "crate" && api == "api" => to,
-        parts if climbs > 0 && climbs + 1 == depth_of(file) => parts.get(climbs)?,
-        _ => return None,
-    };
-    let layer_of = |name: &str| API_MODULES.iter().find(|module| module.name == name).map(|module| module.layer);
-    match (layer_of(from), layer_of(to)) {
-        (None, _) => Some(format!("`api::{from}` has no layer: add it to tests/it/architecture/layers.rs")),
-        (here, there @ Some(_)) if from == to || there < here => None,
-        _ => Some(format!("imports `api::{to}`, which is not below `api::{from}`")),
+    match layers.module_of(&target) {
+        None => Some(format!("imports `{target}`, which has no layer")),
+        Some(to) if to.name == from.name || from.is_above(to) => None,
+        Some(to) => Some(format!("imports `{}`, which is not below `{}`", to.name, from.name)),
     }
-}
-
-/// Returns the module depth of a file: 1 for `wal/mod.rs`, 2 for `wal/reader.rs`.
-fn depth_of(file: &str) -> usize {
-    let parts = file.split('/').count();
-    if file.ends_with("/mod.rs") { parts - 1 } else { parts }
 }
 
 /// Returns a description of the violation if a path uses a library outside its module.

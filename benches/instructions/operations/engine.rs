@@ -5,22 +5,26 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use crate::{
-    apply::{Alarms, Applier, ReplicatedState},
-    auth::{AuthStore, SimpleTokens, Tokens},
-    bolt,
-    clock::SystemClock,
-    config::Settings,
-    disk::RealDisk,
-    lease::Lessor,
-    members::{Member, Members},
-    metrics::Metrics,
-    mvcc::{LogPosition, Store, StoreOptions},
-    proto::{
-        etcdserverpb as pb,
-        revgatepb::{Command, command::Request},
+    base::{
+        clock::SystemClock,
+        config::Settings,
+        metrics::Metrics,
+        proto::{
+            etcdserverpb as pb,
+            revgatepb::{Command, command::Request},
+        },
     },
-    wal,
-    watch::{Hub, HubOptions},
+    store::{
+        apply::{Alarms, Applier, ReplicatedState},
+        auth::{AuthStore, SimpleTokens, Tokens},
+        bolt,
+        disk::RealDisk,
+        lease::Lessor,
+        members::{Member, Members},
+        mvcc::{LogPosition, Store, StoreOptions},
+        wal,
+        watch::{Hub, HubOptions},
+    },
 };
 use bytes::Bytes;
 

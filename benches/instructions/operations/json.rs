@@ -4,8 +4,8 @@ use std::path::Path;
 
 use crate::{
     api::instructions as json,
-    mvcc::KeyValueRef,
-    proto::{etcdserverpb as pb, mvccpb},
+    base::proto::{etcdserverpb as pb, mvccpb},
+    store::mvcc::KeyValueRef,
 };
 
 use super::counted;

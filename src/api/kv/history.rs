@@ -15,8 +15,7 @@ use super::{
 };
 use crate::{
     api::codec::write::{self, Array, Object},
-    base::error::ApiError,
-    service::run_blocking,
+    base::{error::ApiError, task::pool::run_blocking},
     store::mvcc::{KeyHistory, StampReader},
 };
 

@@ -5,9 +5,9 @@
 
 use prometheus::IntCounter;
 
-use crate::{
-    base::{error::ApiError, task::Blocking},
-    cluster::node,
+use crate::base::{
+    error::ApiError,
+    task::{Blocking, pool},
 };
 
 tokio::task_local! {
@@ -23,7 +23,7 @@ pub(crate) fn contain<F: Future>(panics: &IntCounter, work: F) -> impl Future<Ou
 /// Runs a part of the current request on the blocking thread pool. A panic in it fails only the request.
 pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
     let panics = front_end_panics();
-    node::spawn_blocking(move || match panics {
+    pool::spawn_blocking(move || match panics {
         Some(panics) => FRONT_END.sync_scope(panics, work),
         None => work(),
     })

@@ -21,7 +21,7 @@ use std::{
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::{descriptors, responsiveness::Responsiveness};
-use crate::service::check_thread;
+use crate::base::task::pool::check_thread;
 
 /// Period of a timer that each thread keeps running. It is shorter than the usual timeout of a request.
 const TICK: Duration = Duration::from_secs(1);

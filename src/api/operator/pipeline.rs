@@ -19,8 +19,12 @@ use serde::Serialize;
 use super::{cluster::ClusterJson, debug::peer, memory::MemoryJson, values};
 use crate::{
     api::{codec::reply, connection::state::Api, operator::observer::Observer},
-    base::{error::ApiError, metrics::Recent},
-    service::{ClusterFinding, ClusterView, PipelineReport, StorageUsage, format_bytes, format_duration},
+    base::{
+        error::ApiError,
+        input::{format_bytes, format_duration},
+        metrics::Recent,
+    },
+    service::{ClusterFinding, ClusterView, PipelineReport, StorageUsage},
     store::mvcc::{CompactionPhase, CompactionProgress, ReadKind, ReclaimStatus},
 };
 

@@ -30,8 +30,10 @@ use thiserror::Error;
 use self::export::Collector;
 use super::meter::OTHER_METHOD;
 use crate::{
-    base::config::{Settings, TracingConfig},
-    cluster::node::spawn_blocking,
+    base::{
+        config::{Settings, TracingConfig},
+        task::pool::spawn_blocking,
+    },
     net::tls::ClientTls,
 };
 

@@ -8,14 +8,17 @@ use tokio::{
 };
 
 use crate::{
-    api::{ClientRequests, HttpListener, HttpServer, Protocols, Serves, Tls, Tracing},
+    api::{ClientRequests, HttpListener, HttpServer, Protocols, Serves, Tracing},
     base::{
         clock::SystemClock,
         config::{AUTH_TOKEN_TTL_DEFAULT, Settings, TlsFiles, Transport},
         metrics::Metrics,
     },
     cluster::consensus::{Consensus, ConsensusOptions, NoPeers},
-    net::tls::{Port, TlsError},
+    net::{
+        tls::{Port, TlsError},
+        tls_acceptor::Tls,
+    },
     service::{BackgroundTasks, Services},
     store::{
         apply::{Alarms, Applier, ReplicatedState, fixture},

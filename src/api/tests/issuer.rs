@@ -12,7 +12,7 @@ use super::{
     harness::load_tls,
     tls::{Authority, files},
 };
-use crate::{api::Tls, base::config::OidcConfig, features::oidc::issuer::load_keys};
+use crate::{base::config::OidcConfig, features::oidc::issuer::load_keys, net::tls_acceptor::Tls};
 
 fn config(issuer: String) -> OidcConfig {
     OidcConfig { issuer, api_server: None, audience: "kv".into(), ca_file: None, token_file: None, jwks_file: None }

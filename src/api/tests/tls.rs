@@ -22,9 +22,8 @@ use tokio_rustls::{
 
 use super::harness::{Member, MemberOptions, load_tls};
 use crate::{
-    api::Tls,
     base::config::{TlsFiles, TlsVersion},
-    net::tls_acceptor::{HANDSHAKE_MAX, common_name},
+    net::tls_acceptor::{HANDSHAKE_MAX, Tls, common_name},
 };
 
 const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);

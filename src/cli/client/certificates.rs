@@ -5,10 +5,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 
 use super::{error::ClientError, warnings::Warnings};
-use crate::{
-    api::ClientTls,
-    net::tls::{Stamp, stamp},
-};
+use crate::net::tls::{ClientTls, Stamp, stamp};
 
 #[derive(Debug)]
 pub(super) struct CertificateFiles {

@@ -37,11 +37,12 @@ use super::{
     messages::{decode, encode},
 };
 use crate::{
-    api::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT, JsonMessage, JsonObject, JsonValue, connect_tcp},
+    api::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT, JsonMessage, JsonObject, JsonValue},
     base::{
         input::text::read_token,
         proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse},
     },
+    net::dial::connect_tcp,
 };
 
 /// Maximum size of a response that is read into memory, in bytes.

@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 use serde::Deserialize;
 use thiserror::Error;
 
-use crate::{api::ClientTls, cli::output::terminal};
+use crate::{cli::output::terminal, net::tls::ClientTls};
 
 #[derive(Debug, Error)]
 pub(in crate::cli) enum WatchError {

@@ -9,12 +9,11 @@ use serde_json::Value;
 use super::doctor::{EXIT_UNREACHABLE, checks_text, connect, findings_text, is_healthy, read_report};
 use crate::{
     api::{ClusterDiagnosis, ClusterJson, MemberJson},
-    base::input::{format_age, format_bytes},
+    base::input::{format_age, format_bytes, format_duration},
     cli::{
         client::{ClientError, ClientFlags},
         output::{self, EXIT_FAILED, terminal::field},
     },
-    service::format_duration,
 };
 
 /// Head start of each endpoint over the next one in the list.

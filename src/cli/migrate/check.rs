@@ -15,7 +15,6 @@ use super::{
     survey::{self, Member, Store, Survey},
 };
 use crate::{
-    api::dialer,
     base::{
         config::QUOTA_DEFAULT_BYTES,
         input::{format_bytes, parse_bytes},
@@ -29,6 +28,7 @@ use crate::{
     },
     cluster::node::quota::key_memory_bytes_max,
     features::follow::source::{Source, is_freeze},
+    net::dial::dialer,
     service::ClusterFinding,
     store::{
         auth::{

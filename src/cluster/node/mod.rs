@@ -42,7 +42,6 @@ pub(crate) use self::{
     writes::{command, wrong_outcome},
 };
 use self::{failures::WriteFailures, headroom::SpaceQueue, mode::ModeState, quota::Quota, write_pacer::WritePacer};
-pub(crate) use crate::base::task::pool::{check_thread, run_blocking, spawn_blocking, start_blocking_threads};
 use crate::{
     base::{clock::Clock, config::Settings, error::ApiError, metrics::Metrics, proto::etcdserverpb::ResponseHeader},
     cluster::consensus::Consensus,

@@ -7,13 +7,15 @@ use tokio::time::timeout;
 
 use super::{Failure, Follower, STEP_BYTES, import::EarlyWatch, snapshot::Snapshot, source::Session};
 use crate::{
-    base::proto::{
-        etcdserverpb::AlarmType,
-        revgatepb::{
-            CopyEnd, CopyStart, EqualHash, ImportedChange, ImportedChanges, ImportedUsers, follow_request::Step,
+    base::{
+        proto::{
+            etcdserverpb::AlarmType,
+            revgatepb::{
+                CopyEnd, CopyStart, EqualHash, ImportedChange, ImportedChanges, ImportedUsers, follow_request::Step,
+            },
         },
+        task::pool::spawn_blocking,
     },
-    cluster::node::spawn_blocking,
     store::mvcc::{KeyRange, KeysHash, MvccError},
 };
 

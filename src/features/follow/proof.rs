@@ -15,8 +15,9 @@ use crate::{
     base::{
         error::ApiError,
         proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue, revgatepb::ImportedUsers},
+        task::pool::spawn_blocking,
     },
-    cluster::node::{WorkKind, spawn_blocking},
+    cluster::node::WorkKind,
     store::mvcc::{MvccError, Store, buckets},
 };
 

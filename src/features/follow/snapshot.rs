@@ -26,8 +26,8 @@ use crate::{
             revgatepb::ImportedUsers,
         },
         sha256::Sha256,
+        task::pool::spawn_blocking,
     },
-    cluster::node::spawn_blocking,
     store::{
         auth::stored_users,
         bolt::{self, Db},

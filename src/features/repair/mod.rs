@@ -32,8 +32,9 @@ use crate::{
     base::{
         proto::{etcdserverpb::AlarmType, peerpb::PastResponse},
         sync::Mutex,
+        task::pool::spawn_blocking,
     },
-    cluster::node::{Core, spawn_blocking},
+    cluster::node::Core,
 };
 
 /// Number of repairs in a row after which a member gives up on its disk.

@@ -9,7 +9,7 @@ use crate::base::input::{is_plain_number, parse_duration, parse_duration_in};
 const PLAIN_SECONDS_REFUSED: Duration = Duration::from_secs(1_000_000);
 
 /// Returns the items of a comma-separated list. Loops in templates leave empty items, which are skipped.
-pub(super) fn items(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 

@@ -14,8 +14,8 @@ use tokio::{sync::Semaphore, time::timeout};
 use zeroize::Zeroizing;
 
 use crate::{
-    base::error::ApiError,
-    cluster::node::{ClientKey, FairSemaphore, run_blocking},
+    base::{error::ApiError, task::pool::run_blocking},
+    cluster::node::{ClientKey, FairSemaphore},
     store::auth::{self, AuthStore},
 };
 

@@ -13,8 +13,9 @@ use crate::{
         config::AutoCompaction,
         error::ApiError,
         proto::{etcdserverpb::CompactionRequest, revgatepb::command::Request},
+        task::pool::spawn_blocking,
     },
-    cluster::node::{Core, WorkKind, command, spawn_blocking},
+    cluster::node::{Core, WorkKind, command},
 };
 
 /// Longest time between two periodic compactions, in seconds.

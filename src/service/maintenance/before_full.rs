@@ -10,11 +10,11 @@ use crate::{
     base::{
         error::ApiError,
         proto::{etcdserverpb::CompactionRequest, revgatepb::command::Request},
+        task::pool::spawn_blocking,
     },
     cluster::node::{
         Core, WorkKind, command,
         space_rule::{Cut, Limit, Marks, Space, decide},
-        spawn_blocking,
     },
     features::{Features, usage::Retention},
     store::{apply::ReplicatedState, mvcc::Store},

@@ -10,8 +10,9 @@ use crate::{
         memory::{Charge, Use},
         proto::etcdserverpb::SnapshotResponse,
         sha256::Sha256,
+        task::pool::run_blocking,
     },
-    cluster::node::{Core, ResponseStream, WorkKind, run_blocking},
+    cluster::node::{Core, ResponseStream, WorkKind},
     store::mvcc::{FileSnapshot, MvccError, STORAGE_VERSION},
 };
 

@@ -26,7 +26,6 @@ use std::{
 use bytes::Bytes;
 
 use self::{
-    in_order,
     key_scan::{
         IndexMemory, Keys, KeysWanted, PARTS_PER_THREAD_MIN, PROGRESS_LOG_INTERVAL, RESTORE_THREADS_MAX, Verified,
         marked, part_starts, scan_part,

@@ -56,7 +56,7 @@ pub(super) fn circular_imports(modules: Vec<Module>) -> Vec<CircularImport> {
 }
 
 /// Returns the module path of a file, which is empty for `lib.rs`.
-fn module_path(file: &str) -> ModulePath {
+pub(super) fn module_path(file: &str) -> ModulePath {
     let path = file.trim_end_matches(".rs");
     let path = path.strip_suffix("/mod").unwrap_or(path);
     if path == "lib" { Vec::new() } else { path.split('/').map(str::to_owned).collect() }

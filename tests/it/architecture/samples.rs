@@ -4,12 +4,10 @@ use std::{fs, path::Path};
 
 use super::check;
 
-const LIB_COMMENT: &str = "//! Modules: `wal`, `bolt`, `mvcc`, `apply`, `consensus`, `api`, `service`, `disk`, `error`, `clock`, `server`, `cli`.\n";
-
 /// Writes the files to a new directory `src`, checks them, and returns each violation as one line.
 fn violations_of(files: &[(&str, &str)]) -> Vec<String> {
     let root = tempfile::tempdir().expect("a temporary directory");
-    for (file, text) in [("lib.rs", LIB_COMMENT)].iter().chain(files) {
+    for (file, text) in files {
         let path = root.path().join(file);
         fs::create_dir_all(path.parent().unwrap_or(Path::new(""))).expect("a directory in the temporary one");
         fs::write(path, text).expect("a file in the temporary directory");
@@ -26,21 +24,21 @@ fn violation_of(file: &str, text: &str) -> String {
 
 #[test]
 fn good_sample_passes() {
-    let mvcc = "//! Keys.\nuse std::io;\nuse crate::{bolt::{self, Db as File}, error::ApiError};\nuse prost::Message as _;\n\
+    let mvcc = "//! Keys.\nuse std::io;\nuse crate::{base::error::ApiError, store::bolt::{self, Db as File}};\nuse prost::Message as _;\n\
         // crate::api is above\nconst TEXT: &str = \"crate::api\";\nconst RAW: &str = r#\"unsafe { \"tokio_tungstenite::x\" }\"#;\n\
         fn f<'a>(x: &'a str) -> char { '\"' }\n#[cfg(test)]\nuse crate::service::Services;\n\
         #[cfg(test)]\nmod tests {\n    use crate::api::Server;\n    async fn f() { g().await }\n}\n";
     let found = violations_of(&[
-        ("mvcc/mod.rs", mvcc),
+        ("store/mvcc/mod.rs", mvcc),
         (
-            "mvcc/index.rs",
-            "//! Index.\nuse super::Store;\nuse super::super::bolt::Db;\nfn f() { crate::clock::now() }\n",
+            "store/mvcc/index.rs",
+            "//! Index.\nuse super::Store;\nuse super::super::bolt::Db;\nfn f() { crate::base::clock::now() }\n",
         ),
-        ("wal/mod.rs", "//! Log.\n#[cfg(test)]\nmod checks;\n"),
-        ("wal/checks.rs", "use crate::mvcc::Store;\n"),
-        ("wal/checks/more.rs", "//! Tests.\nuse crate::mvcc::Store;\n"),
-        ("bolt/mod.rs", "//! Tree.\nmod map;\n"),
-        ("bolt/map.rs", "//! Map.\nuse memmap2::Mmap;\nfn f() { unsafe { g() } }\n"),
+        ("store/wal/mod.rs", "//! Log.\n#[cfg(test)]\nmod checks;\n"),
+        ("store/wal/checks.rs", "use crate::store::mvcc::Store;\n"),
+        ("store/wal/checks/more.rs", "//! Tests.\nuse crate::store::mvcc::Store;\n"),
+        ("store/bolt/mod.rs", "//! Tree.\nmod map;\n"),
+        ("store/bolt/map.rs", "//! Map.\nuse memmap2::Mmap;\nfn f() { unsafe { g() } }\n"),
         ("api/websocket/mod.rs", "//! Wire.\nuse tokio_tungstenite::WebSocketStream;\nasync fn f() { g().await }\n"),
     ]);
     assert_eq!(found, Vec::<String>::new());
@@ -49,18 +47,26 @@ fn good_sample_passes() {
 #[test]
 fn import_from_above_is_found() {
     assert_eq!(
-        violation_of("wal/mod.rs", "//! Log.\n\nuse crate::{\n    disk::Disk,\n    mvcc::Store,\n};\n"),
-        "src/wal/mod.rs:5: imports `mvcc` (layer 3), which is above layer 2"
+        violation_of("store/wal/mod.rs", "//! Log.\n\nuse crate::store::{\n    disk::Disk,\n    mvcc::Store,\n};\n"),
+        "src/store/wal/mod.rs:5: imports `store::mvcc`, which is not below `store::wal`"
     );
 }
 
 #[test]
 fn import_against_the_order_of_api_is_found() {
     for (file, import, expected) in [
-        ("api/codec/reply.rs", "crate::api::{json::serve, net::tls}", "`api::json`, which is not below `api::codec`"),
+        (
+            "api/codec/reply.rs",
+            "crate::api::{json::serve, listen::workers}",
+            "`api::json`, which is not below `api::codec`",
+        ),
         ("api/kv/mod.rs", "super::{console, pipeline::call}", "`api::console`, which is not below `api::kv`"),
-        ("api/net/tls/path.rs", "super::super::super::routing::table", "`api::routing`, which is not below `api::net`"),
-        ("api/net/tls.rs", "crate::api::HttpServer", "`api::HttpServer`, which is not below `api::net`"),
+        (
+            "api/listen/budget/holds.rs",
+            "super::super::super::routing::table",
+            "`api::routing`, which is not below `api::listen`",
+        ),
+        ("api/listen/budget.rs", "crate::api::HttpServer", "`api`, which is not below `api::listen`"),
     ] {
         let found = violation_of(file, &format!("//! Sample.\nuse {import};\n"));
         assert_eq!(found, format!("src/{file}:2: imports {expected}"));
@@ -69,40 +75,43 @@ fn import_against_the_order_of_api_is_found() {
 
 #[test]
 fn import_within_a_layer_is_found() {
-    let expected = "src/wal/reader.rs:2: imports `bolt`, which is in the same layer (2)";
-    assert_eq!(violation_of("wal/reader.rs", "//! Reads.\nfn f(db: &crate::bolt::Db) {}\n"), expected);
-    assert_eq!(violation_of("wal/reader.rs", "//! Reads.\nuse super::super::bolt::Db;\n"), expected);
+    let expected = "src/store/wal/reader.rs:2: imports `store::bolt`, which is not below `store::wal`";
+    assert_eq!(violation_of("store/wal/reader.rs", "//! Reads.\nfn f(db: &crate::store::bolt::Db) {}\n"), expected);
+    assert_eq!(violation_of("store/wal/reader.rs", "//! Reads.\nuse super::super::bolt::Db;\n"), expected);
     assert_eq!(
-        violation_of("error.rs", "//! Errors.\nuse crate::clock::Clock;\n"),
-        "src/error.rs:2: imports `clock`, which is in the same layer (0)"
+        violation_of("base/error.rs", "//! Errors.\nuse crate::base::clock::Clock;\n"),
+        "src/base/error.rs:2: imports `base::clock`, which is not below `base::error`"
     );
 }
 
 #[test]
 fn import_through_super_of_the_root_is_found() {
     assert_eq!(
-        violation_of("wal/mod.rs", "//! Log.\nuse super::{api::HttpServer};\n"),
-        "src/wal/mod.rs:2: imports `api` (layer 10), which is above layer 2"
+        violation_of("store/wal/mod.rs", "//! Log.\nuse super::super::{api::HttpServer};\n"),
+        "src/store/wal/mod.rs:2: imports `api`, which is not below `store::wal`"
     );
 }
 
 #[test]
-fn top_layer_imports_in_one_direction() {
+fn the_server_does_not_import_the_command_line() {
     assert_eq!(
         violation_of("server.rs", "//! Server.\nuse crate::cli::Flags;\n"),
-        "src/server.rs:2: imports `cli`, which is in the same layer (11)"
+        "src/server.rs:2: imports `cli`, which is not below `server`"
     );
 }
 
 #[test]
 fn unknown_module_is_found() {
+    for (file, name) in [("api/extra.rs", "api::extra"), ("store/extra/mod.rs", "store::extra")] {
+        assert!(violation_of(file, "//! Things.\n").contains(&format!("`{name}` has no layer")), "{file}");
+    }
     assert_eq!(
         violation_of("helpers/mod.rs", "//! Things.\n"),
-        "src/helpers/mod.rs:1: `helpers` has no layer: add it to tests/it/architecture/layers.rs"
+        "src/helpers/mod.rs:1: `helpers` has no layer: add it to docs/internals/architecture.md"
     );
     assert_eq!(
-        violation_of("wal/mod.rs", "//! Log.\nuse crate::helpers::x;\n"),
-        "src/wal/mod.rs:2: imports `helpers`, which has no layer"
+        violation_of("store/wal/mod.rs", "//! Log.\nuse crate::helpers::x;\n"),
+        "src/store/wal/mod.rs:2: imports `helpers::x`, which has no layer"
     );
 }
 
@@ -116,25 +125,35 @@ fn a_write_past_the_gate_is_found() {
 }
 
 #[test]
-fn async_below_consensus_is_found() {
+fn a_front_end_that_reaches_past_the_services_is_found() {
+    let code = "//! Code.\nfn f() { api.services.core.mode() }\n";
     assert_eq!(
-        violation_of("apply/mod.rs", "//! Apply.\nasync fn f() {}\n"),
-        "src/apply/mod.rs:2: `async` below layer 6"
+        violation_of("api/kv/mod.rs", code),
+        "src/api/kv/mod.rs:2: `services.core` in a front end: call a service"
+    );
+    assert_eq!(violations_of(&[("api/pipeline/mod.rs", code)]), Vec::<String>::new());
+}
+
+#[test]
+fn async_in_the_store_is_found() {
+    assert_eq!(
+        violation_of("store/apply/mod.rs", "//! Apply.\nasync fn f() {}\n"),
+        "src/store/apply/mod.rs:2: `async` in `store::apply`"
     );
     assert_eq!(
-        violation_of("apply/mod.rs", "//! Apply.\nfn f() { spawn(g().await) }\n"),
-        "src/apply/mod.rs:2: `await` below layer 6"
+        violation_of("store/apply/mod.rs", "//! Apply.\nfn f() { spawn(g().await) }\n"),
+        "src/store/apply/mod.rs:2: `await` in `store::apply`"
     );
-    assert_eq!(violations_of(&[("consensus/mod.rs", "//! Raft.\nasync fn f() {}\n")]), Vec::<String>::new());
+    assert_eq!(violations_of(&[("cluster/consensus/mod.rs", "//! Raft.\nasync fn f() {}\n")]), Vec::<String>::new());
 }
 
 #[test]
 fn library_outside_its_module_is_found() {
     let cases = [
-        ("service/mod.rs", "openraft::Raft", "consensus/"),
+        ("service/mod.rs", "openraft::Raft", "cluster/consensus/"),
         ("service/mod.rs", "tokio_tungstenite::WebSocketStream", "api/websocket/, cli/client/socket.rs"),
-        ("bolt/mod.rs", "memmap2::Mmap", "bolt/map.rs"),
-        ("service/mod.rs", "prost::Name", "proto/, api/"),
+        ("store/bolt/mod.rs", "memmap2::Mmap", "store/bolt/map.rs"),
+        ("service/mod.rs", "prost::Name", "base/proto/, api/"),
     ];
     for (file, path, place) in cases {
         let text = format!("//! Module.\nuse {path};\n");
@@ -145,25 +164,23 @@ fn library_outside_its_module_is_found() {
 #[test]
 fn unsafe_outside_the_map_is_found_even_in_tests() {
     let text = "//! Log.\n#[cfg(test)]\nmod tests {\n    fn f() { unsafe { g() } }\n}\n";
-    assert_eq!(violation_of("wal/mod.rs", text), "src/wal/mod.rs:4: `unsafe` outside bolt/map.rs, memory/allocator.rs");
+    assert_eq!(
+        violation_of("store/wal/mod.rs", text),
+        "src/store/wal/mod.rs:4: `unsafe` outside store/bolt/map.rs, base/memory/allocator.rs"
+    );
 }
 
 #[test]
 fn long_file_is_found() {
     let text = format!("//! Log.\n{}", "// line\n".repeat(600));
-    assert_eq!(violation_of("wal/mod.rs", &text), "src/wal/mod.rs:601: 601 lines, more than 600");
+    assert_eq!(violation_of("store/wal/mod.rs", &text), "src/store/wal/mod.rs:601: 601 lines, more than 600");
 }
 
 #[test]
 fn file_without_a_module_comment_is_found() {
-    assert_eq!(violation_of("wal/mod.rs", "use std::io;\n"), "src/wal/mod.rs:1: does not begin with a //! comment");
-}
-
-#[test]
-fn module_missing_from_the_list_is_found() {
     assert_eq!(
-        violation_of("lease/mod.rs", "//! Leases.\n"),
-        "src/lib.rs:1: the //! comment does not list the module `lease`"
+        violation_of("store/wal/mod.rs", "use std::io;\n"),
+        "src/store/wal/mod.rs:1: does not begin with a //! comment"
     );
 }
 
@@ -171,15 +188,17 @@ fn module_missing_from_the_list_is_found() {
 fn circular_imports_are_found() {
     let parent = "//! Log.\nmod reader;\nmod writer;\npub use self::reader::Reader;\nuse self::writer::Writer;\n";
     let reader = "//! Reads.\nuse super::{Segment, writer::Writer};\n";
-    let found = |writer| violations_of(&[("wal/mod.rs", parent), ("wal/reader.rs", reader), ("wal/writer.rs", writer)]);
+    let found = |writer| {
+        violations_of(&[("store/wal/mod.rs", parent), ("store/wal/reader.rs", reader), ("store/wal/writer.rs", writer)])
+    };
     // Both modules may use what their parent defines.
     assert_eq!(found("//! Writes.\nuse super::Segment;\n"), Vec::<String>::new());
     // `Reader` is imported through a re-export.
     assert_eq!(
         found("//! Writes.\nuse super::Reader;\n"),
         [
-            "src/wal/reader.rs:2: imports wal/writer.rs, which imports this file",
-            "src/wal/writer.rs:2: imports wal/reader.rs, which imports this file",
+            "src/store/wal/reader.rs:2: imports store/wal/writer.rs, which imports this file",
+            "src/store/wal/writer.rs:2: imports store/wal/reader.rs, which imports this file",
         ]
     );
 }

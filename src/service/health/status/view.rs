@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::text::one_line;
 use crate::{
     base::{
+        input::format_bytes,
         proto::{
             etcdserverpb::AlarmType,
             peerpb::{MemberReport, member_report as part},
@@ -14,7 +15,7 @@ use crate::{
         sort,
     },
     features::upgrade::UpgradeStatus,
-    service::{format_bytes, health::diagnosis::APPLY_LAG_ENTRIES_MIN},
+    service::health::diagnosis::APPLY_LAG_ENTRIES_MIN,
     store::members::Member,
 };
 

@@ -285,7 +285,7 @@ fn a_compaction_that_meets_a_damaged_page_leaves_the_other_keys_readable() {
     assert!(compact(&store, store.revision()).unwrap_err().is_damage());
     put(&store, "later", "write");
     commit(&store);
-    let faults::DamagedKeys { first: keys, extent, .. } = store.find_damaged_keys(&|| false).unwrap();
+    let integrity::faults::DamagedKeys { first: keys, extent, .. } = store.find_damaged_keys(&|| false).unwrap();
     assert_eq!(extent, DamageExtent::Structure);
     assert!(keys.contains(&"key-300".into()) && keys.len() < 100 && store.get(b"key-000", 0).is_ok());
 }
@@ -344,8 +344,7 @@ fn the_last_changes_of_a_file_are_missing_only_from_another_history() {
     let last_changes = |store: &Store, path: &Path| {
         commit(store);
         store.close().unwrap();
-        crate::store::mvcc::integrity::last_changes(&crate::store::bolt::Db::open_read_only(&disk, path).unwrap())
-            .unwrap()
+        crate::store::mvcc::last_changes(&crate::store::bolt::Db::open_read_only(&disk, path).unwrap()).unwrap()
     };
     let [(_dir, path, closed), (_same_dir, _, same), (_other_dir, other_path, other)] = [filled(), filled(), filled()];
     for (store, value) in [(&closed, "own"), (&same, "own"), (&other, "other")] {
