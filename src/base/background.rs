@@ -103,7 +103,8 @@ fn lower() -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "thread priorities are not supported on this system"))
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 

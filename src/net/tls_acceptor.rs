@@ -4,7 +4,7 @@
 //! middle of a rotation, the previous ones stay in use and the files are tried again later. A handshake runs in the
 //! task of its connection, so a slow client does not delay other clients.
 //!
-//! `client::tls` decides which certificates are accepted.
+//! `net::tls` decides which certificates are accepted.
 
 mod expiry;
 mod refusals;

@@ -6,6 +6,10 @@
 mod backup;
 mod chart;
 mod command_line;
+// The example in the manual of the latest release must compile unchanged.
+#[expect(dead_code, reason = "only compiled")]
+#[path = "latest/example.rs"]
+mod example;
 mod following;
 mod lists;
 mod metrics;

@@ -115,6 +115,8 @@ async fn an_upload_that_is_reset_changes_nothing() {
 async fn waiting_requests_do_not_block_their_connection() {
     const PUTS: i64 = 1_000;
     let member = Member::start().await;
+    // Otherwise, the puts would wait for the rise of the feature level, and not in the log.
+    assert_eq!(member.status_of("/upgrade/finish", "").await, 200);
     let (sender, _connection) = connect(&member).await;
     member.log_disk.hold(Call::SyncData);
     let puts: Vec<_> = (0..PUTS).map(|_| tokio::spawn(put(sender.clone()))).collect();

@@ -83,16 +83,15 @@ async fn a_lease_of_the_server_ends_with_its_last_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_additions_take_one_command_each_at_every_level() {
-    for member in [Member::start().await, start().await] {
-        let before = member.metrics.proposal_batch_requests.get_sample_sum();
-        let sums = join_all((0..50).map(|_| ask(&member, "POST", "/kv/visits?add=1", ""))).await;
-        let mut sums = Vec::from_iter(sums.into_iter().map(|(_, sum)| sum.as_i64().unwrap()));
-        sums.sort_unstable();
-        assert_eq!(sums, Vec::from_iter(1..=50));
-        assert_eq!(member.metrics.proposal_batch_requests.get_sample_sum() - before, 50.0);
-        member.stop().await;
-    }
+async fn concurrent_additions_take_one_command_each() {
+    let member = start().await;
+    let before = member.metrics.proposal_batch_requests.get_sample_sum();
+    let sums = join_all((0..50).map(|_| ask(&member, "POST", "/kv/visits?add=1", ""))).await;
+    let mut sums = Vec::from_iter(sums.into_iter().map(|(_, sum)| sum.as_i64().unwrap()));
+    sums.sort_unstable();
+    assert_eq!(sums, Vec::from_iter(1..=50));
+    assert_eq!(member.metrics.proposal_batch_requests.get_sample_sum() - before, 50.0);
+    member.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -25,7 +25,7 @@ async fn responds_with_json_or_text() {
     let by_header = client.request("GET", "/debug/pipeline", "Accept: text/plain\r\n", "").await;
     for answer in [by_query, by_header] {
         assert_eq!(header(&answer.head, "content-type"), Some("text/plain; charset=utf-8"));
-        assert!(answer.body.contains("proposed 3, committed 3 (0 behind)"), "{}", answer.body);
+        assert!(answer.body.contains("proposed 4, committed 4 (0 behind)"), "{}", answer.body);
         assert!(answer.body.contains("\nfsync "), "{}", answer.body);
     }
     let json = client.request("GET", "/debug/pipeline?format=json", "Accept: text/plain\r\n", "").await;

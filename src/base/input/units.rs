@@ -11,7 +11,7 @@ const DURATION_TEXT_BYTES_MAX: usize = 24;
 
 const DURATION_EXPECTED: &str = "expected a duration such as 100ms, 30s, 1h30m or 7d";
 const TOO_LONG: &str = "the duration is too long";
-const SIZE_EXPECTED: &str = "expected a number of bytes, or a size such as 512KiB, 8GiB or 2GB";
+const SIZE_EXPECTED: &str = "expected a number of bytes, or a size such as 512KiB, 8GiB or 2GB (2G is ambiguous)";
 
 /// Parses a duration such as `1h30m` or `1.5h`. A number without a unit means seconds.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {

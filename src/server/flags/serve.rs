@@ -98,7 +98,7 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// All flags of `serve`, in the order of the help text. `config_sources` also reads them from the environment and the
+/// All flags of `serve`, in the order of the help text. `sources` also reads them from the environment and the
 /// configuration file.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ServeFlags<const LAZY: bool = true> {

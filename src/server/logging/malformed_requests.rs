@@ -7,9 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
 use tracing::{Event, Level, Subscriber, field::Field};
 use tracing_subscriber::{Layer, layer::Context};
+
+use crate::base::sync::Mutex;
 
 /// Target of the events. The log filter must enable its debug level.
 pub(in crate::server) const TARGET: &str = "h2::server";

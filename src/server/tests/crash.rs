@@ -34,7 +34,7 @@ fn runtime() -> tokio::runtime::Runtime {
 
 /// Returns settings with directories that do not exist yet, so that the member creates them as on its first start.
 fn settings(dir: &Path, has_wal_dir: bool) -> Settings {
-    let mut settings = Settings::from(config(&dir.join("below/data")));
+    let mut settings = config(&dir.join("below/data"));
     settings.wal_dir = has_wal_dir.then(|| dir.join("other/wal"));
     settings
 }

@@ -66,7 +66,7 @@ fn write_data_file(data_dir: &Path, applied: Option<u64>) -> Db {
 }
 
 fn settings(data_dir: &Path, wal_dir: Option<&Path>) -> Settings {
-    let mut settings = Settings::from(config(data_dir));
+    let mut settings = config(data_dir);
     settings.wal_dir = wal_dir.map(Path::to_owned);
     settings
 }

@@ -5,7 +5,7 @@ use crate::store::{members::Members, mvcc::buckets};
 
 fn open(path: &Path) -> Result<DataDir, MemberError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    DataDir::open(&disk, &config(path).into())
+    DataDir::open(&disk, &config(path))
 }
 
 /// Opens the data file of a data dir and loads or creates the member's identity.
@@ -105,8 +105,7 @@ fn advertises_the_bound_addresses_by_default() {
     let mut config = config(dir.path());
     let address = ListenAddress::Tcp("0.0.0.0:0".parse().expect("an address"));
     config.listen_client_urls.push(ListenUrl { address, url: "http://0.0.0.0:0".into() });
-    let listeners =
-        listen::bind(&config.listen_client_urls, "--listen-client-urls", &config.clone().into()).expect("free ports");
+    let listeners = listen::bind(&config.listen_client_urls, "--listen-client-urls", &config).expect("free ports");
     let bound = listen::urls(&listeners).expect("URLs");
     let expected = [bound[0].clone(), bound[1].replace("0.0.0.0", "localhost")];
     assert_eq!(listen::advertised_urls(&config, &bound), expected);

@@ -7,7 +7,7 @@ use super::*;
 use crate::store::{space::SpaceAccount, wal::Wanted};
 
 fn settings(dir: &Path, wal_dir: Option<&str>, errors: &[&str]) -> Settings {
-    let mut settings = Settings::from(config(&dir.join("data")));
+    let mut settings = config(&dir.join("data"));
     settings.wal_dir = wal_dir.map(|name| dir.join(name));
     settings.first_start_errors = errors.iter().map(ToString::to_string).collect();
     settings

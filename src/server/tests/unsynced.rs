@@ -10,7 +10,7 @@ async fn a_member_skips_all_syncs_only_on_request() {
     for skips_syncs in [false, true] {
         let dir = temp_dir();
         let disk = SimDisk::recording(dir.path());
-        let mut settings = Settings::from(config(&dir.path().join("data")));
+        let mut settings = config(&dir.path().join("data"));
         settings.skips_syncs = skips_syncs;
         let server = Server::start_on(Arc::new(disk.clone()), settings).await.expect("a member");
         assert_eq!(call(server.addresses()[0], "/v3/kv/put", json!({"key": "YQ=="})).await.0, 200);

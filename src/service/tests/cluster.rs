@@ -323,7 +323,7 @@ impl Cluster {
         }
         // With the system's clock, a busy host would cause findings about a slow disk or a slow apply.
         let metrics = Metrics::with(Time::new(|| Duration::ZERO), Detail::default());
-        let (dir, mut config) = (self.data_dir(id), Settings::from(fixture::config(-1)));
+        let (dir, mut config) = (self.data_dir(id), fixture::config(-1));
         config.data_dir.clone_from(&dir);
         config.peers.learners_max = 1;
         let disk: Arc<dyn Disk> = Arc::new(self.disk(id));

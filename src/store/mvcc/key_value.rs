@@ -61,6 +61,7 @@ impl<'a> KeyValueRef<'a> {
     }
 
     /// Returns an owned copy.
+    #[expect(clippy::wrong_self_convention, reason = "by value, `ToOwned` would win for a reference")]
     pub(crate) fn to_owned(&self) -> mvccpb::KeyValue {
         mvccpb::KeyValue {
             key: Bytes::copy_from_slice(self.key),

@@ -60,6 +60,8 @@ def main():
         (release / "version.txt").write_text(f"{version}\n")
         (LATEST / "interfaces.txt").write_text(interfaces.record(program, source, work))
         shutil.copyfile(source / "charts" / "revgate" / "values.yaml", LATEST / "values.yaml")
+        recipes = (source / "docs" / "recipes.md").read_text()
+        (LATEST / "example.rs").write_text(recipes.split("```rust\n")[1].split("```")[0])
     print(f"recorded {release}; add it to tests/released/main.rs")
 
 
