@@ -86,7 +86,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut config = prost_build::Config::new();
     config.boxed(".peerpb.ControlResponse.response.report").boxed(".revgatepb.Command.extension");
     config.boxed(".peerpb.Frame.content.response").boxed(".peerpb.Profile.report").btree_map([".peerpb.Profile"]);
-    config.bytes(["."]).skip_debug(SECRETS).enable_type_names().include_file("packages.rs").compile_fds(files)?;
+    // Encoding a `Bytes` clones it, which would cost each entry an allocation for its time.
+    let pool = compiler.descriptor_pool();
+    let with_bytes = pool.all_messages().filter(|message| message.name() != "EntryTime");
+    config.bytes(with_bytes.map(|message| format!(".{}", message.full_name())));
+    config.skip_debug(SECRETS).enable_type_names().include_file("packages.rs").compile_fds(files)?;
     Ok(())
 }
 

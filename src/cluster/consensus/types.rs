@@ -116,7 +116,7 @@ struct BatchInner {
 }
 
 fn entry_time(time: SourcedTime) -> EntryTime {
-    EntryTime { millis: time.millis, source: time.source.encode().into() }
+    EntryTime { millis: time.millis, source: time.source.encode() }
 }
 
 impl ProposalBatch {
