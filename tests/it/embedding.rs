@@ -70,6 +70,17 @@ async fn two_members_form_a_cluster() {
 }
 
 #[test]
+fn a_configuration_file_gives_the_same_settings_as_flags() {
+    if is_omitted() {
+        return;
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "name: a\nmax-txn-ops: 7\n").unwrap();
+    let of_file = Settings::from_flags(["--config-file", file.path().to_str().unwrap()]).unwrap();
+    assert_eq!(of_file, Settings::from_flags(["--name=a", "--max-txn-ops=7"]).unwrap());
+}
+
+#[test]
 fn invalid_flags_are_returned_as_errors() {
     if is_omitted() {
         return;

@@ -29,6 +29,11 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
 /// Parses a duration for a setting whose plain numbers count another unit. Such a number may exceed [`DURATION_MAX`].
 pub(crate) fn parse_duration_in(plain_unit: Duration, text: &str) -> Result<Duration, String> {
     let Some(count) = plain_number(text) else { return parse_duration(text) };
+    // A float would round a large whole number.
+    if let Ok(whole) = text.trim().parse::<u64>() {
+        let nanos = plain_unit.as_nanos() * u128::from(whole);
+        return (nanos <= Duration::MAX.as_nanos()).then(|| Duration::from_nanos_u128(nanos)).ok_or(TOO_LONG.into());
+    }
     Duration::try_from_secs_f64(count * plain_unit.as_secs_f64()).map_err(|_| TOO_LONG.into())
 }
 

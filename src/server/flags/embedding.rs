@@ -32,7 +32,8 @@ impl Settings {
     /// `--log-format` and `--log-outputs` are refused, because they would have no effect.
     pub fn from_flags(flags: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Settings, InvalidFlags> {
         let args = ["revgate".into(), "serve".into()].into_iter().chain(flags.into_iter().map(Into::into)).collect();
-        let serve = <ServeFlags>::augment_args(Command::new("serve"));
+        // A heading marks a flag as a setting, which the configuration file can also set.
+        let serve = <ServeFlags>::augment_args(Command::new("serve")).mut_args(|flag| flag.help_heading("Settings"));
         let root = Command::new("revgate").args_override_self(true).subcommand(serve);
         let merged = sources::read(&root, args, []).map_err(InvalidFlags::new)?;
         let flags = ServeFlags::from_arg_matches(sources::innermost(&merged.matches)).map_err(InvalidFlags::new)?;
