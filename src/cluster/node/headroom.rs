@@ -20,6 +20,7 @@ use crate::{
     base::{
         error::ApiError,
         proto::{etcdserverpb::AlarmType, revgatepb::Command},
+        sync,
     },
     cluster::consensus::compressed_commands::{plain_batch_bytes, plain_commands},
     store::{
@@ -46,6 +47,8 @@ pub(crate) struct SpaceQueue {
     pub(crate) history_bytes: [AtomicU64; 3],
     /// Size of the largest write of a follower that was refused since the last check of the limits, or 0.
     pub(crate) refused_bytes: AtomicU64,
+    /// Time since which all writes of followers are refused.
+    pub(crate) refused_since: sync::Mutex<Option<Instant>>,
     /// True if waiting would not free the disk. Writes then use the remaining space.
     pub(crate) disk_stays_full: AtomicBool,
     /// Wakes the task that compacts.
@@ -153,7 +156,7 @@ impl Core {
         }
         if self.must_wait_for_disk(bytes) {
             queue.disk_stays_full.store(true, Ordering::Relaxed);
-            tracing::warn!("no compaction freed the disk within the request timeout, writes use the remaining space");
+            warn_of_futile_wait();
         }
         self.try_reserve(bytes)
     }
@@ -161,12 +164,13 @@ impl Core {
     /// Checks the disk space for the encoded batch of a follower.
     ///
     /// # Errors
-    /// Fails if the writes must wait for a compaction.
+    /// Fails if the writes must wait for a compaction. Like local writes, they wait at most for the request timeout.
     pub(crate) fn admit_forwarded(&self, batch: &Bytes) -> Result<(), ApiError> {
         let queue = &self.space_queue;
         // Consensus reports a malformed batch.
         let bytes = plain_batch_bytes(batch).unwrap_or(0);
         if !self.must_wait_for_disk(bytes as u64) || !self.consensus.status().is_leader {
+            *queue.refused_since.lock() = None;
             return Ok(());
         }
         let commands = plain_commands(batch.clone()).unwrap_or_default();
@@ -175,6 +179,12 @@ impl Core {
         if largest == 0 {
             return Ok(());
         }
+        let has_waited = |since: &mut Instant| since.elapsed() >= self.request_timeout;
+        if queue.refused_since.lock().take_if(has_waited).is_some() {
+            warn_of_futile_wait();
+            return Ok(());
+        }
+        queue.refused_since.lock().get_or_insert_with(Instant::now);
         queue.refused_bytes.fetch_max(largest, Ordering::Relaxed);
         self.state.store.flush(Box::new(drop));
         queue.wake.notify_one();
@@ -206,4 +216,8 @@ impl Core {
             }
         }
     }
+}
+
+fn warn_of_futile_wait() {
+    tracing::warn!("no compaction freed the disk within the request timeout, writes use the remaining space");
 }

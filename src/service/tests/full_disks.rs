@@ -99,6 +99,36 @@ fn a_full_follower_keeps_the_entries_of_a_member_that_restarts() {
 }
 
 #[test]
+fn a_short_disk_loses_the_segments_that_a_start_has_skipped() {
+    scenario(3, async |cluster, _, _| {
+        *cluster.segment_bytes.lock() = 2 << 20;
+        let restart_all = async || {
+            for id in cluster.ids() {
+                cluster.crash(id).await;
+            }
+            cluster.repair().await;
+            cluster.settle().await
+        };
+        let leader = restart_all().await;
+        for number in 0..150 {
+            leader.put(&number.to_string(), &format!("{number}{}", super::episodes::noise(100_000))).await.unwrap();
+        }
+        for member in cluster.members() {
+            member.services.core.flush().await.unwrap();
+        }
+        restart_all().await;
+        for member in cluster.members() {
+            assert!(member.consensus.spare_log_bytes() > 0, "the start has skipped no segment");
+            let is_freed = || {
+                member.consensus.space().set_compacting_soon(true);
+                (member.consensus.spare_log_bytes() == 0).then_some(())
+            };
+            cluster.run_until("the log has freed its spare segments", is_freed).await;
+        }
+    });
+}
+
+#[test]
 fn a_member_forgets_an_entry_that_did_not_fit_and_never_returns() {
     scenario(1, async |cluster, member, _| {
         // The write must be refused, and not wait for a compaction.

@@ -222,6 +222,11 @@ fn only_permitted_writes_of_followers_ask_the_leader_for_space() {
         assert_eq!(refused_bytes(), 0);
         assert!(matches!(core.admit_forwarded(&batch("root", put())), Err(ApiError::DiskFull(_))));
         assert_eq!(refused_bytes(), crate::store::apply::growth_bytes(&put()));
+        // No compaction has helped, so one batch may try the remaining space, like a write on the leader.
+        let refused_since = core.space_queue.refused_since.lock().unwrap();
+        *core.space_queue.refused_since.lock() = Some(refused_since - core.request_timeout);
+        assert!(core.admit_forwarded(&batch("root", put())).is_ok());
+        assert!(matches!(core.admit_forwarded(&batch("root", put())), Err(ApiError::DiskFull(_))));
 
         for member in [&leader, &followers[0]] {
             member.consensus.set_disk_full(None);

@@ -35,18 +35,16 @@ use crate::{
         state_machine::disk_thread::DiskThread,
         types::{
             Entry, LogId, Payload, TypeConfig, Vote, decode_entry, decode_hard_state, encode_entry, encode_hard_state,
-            plain_bytes, position_of,
+            position_of,
         },
     },
     store::{
         mvcc::LogPosition,
-        space::{Fullness, SpaceAccount},
-        wal::{self, EntryReader, LogRecord, OnDurable, Recovered, Wal, WalError, WriteTimes},
+        space::SpaceAccount,
+        wal::{EntryReader, LogRecord, OnDurable, Recovered, Wal, WalError, WriteTimes},
     },
 };
 
-/// Maximum size of the entries that are kept on the disk for followers, in bytes.
-const DISK_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Maximum size of the entries that one read for a follower returns, in bytes. The first entry is always returned.
 const ENTRIES_READ_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum size that the entries of one read from the disk have without compression, in bytes.
@@ -69,17 +67,19 @@ pub(super) struct Shared {
     pub(super) cache: Mutex<EntryCache>,
     /// The write-ahead log; `None` once it is closed.
     pub(super) wal: Mutex<Option<Wal>>,
-    durable: Arc<DurableLog>,
-    entries: EntryReader,
-    replication: ReplicationOptions,
+    pub(super) durable: Arc<DurableLog>,
+    pub(super) entries: EntryReader,
+    pub(super) replication: ReplicationOptions,
     /// Size of the appended entries that are not durable yet, in bytes.
     unsynced_bytes: Arc<AtomicU64>,
-    space: Arc<SpaceAccount>,
-    purge_requested: Notify,
+    pub(super) space: Arc<SpaceAccount>,
+    pub(super) purge_requested: Notify,
+    /// The last entry that the start has left out. It counts as purged, but its segment stays until the log records that.
+    pub(super) skipped: Mutex<Option<LogPosition>>,
     /// In simulations, all writes go to this queue instead of the write-ahead log.
     #[cfg(test)]
     pub(super) intercepted: std::sync::OnceLock<tokio::sync::mpsc::UnboundedSender<(Vec<LogRecord>, OnDurable)>>,
-    status: Arc<MemberStatus>,
+    pub(super) status: Arc<MemberStatus>,
     metrics: Metrics,
 }
 
@@ -130,6 +130,8 @@ impl LogStore {
             }
         }
         durable.synced(cache.last_log_id().map_or(0, |last| position_of(&last).index), durable.truncations());
+        let recorded_index = purged.map_or(0, |(index, _)| index);
+        let skipped = cache.purged.as_ref().map(position_of).filter(|skipped| skipped.index > recorded_index);
         let shared = Shared {
             cache: Mutex::new(cache),
             durable: Arc::new(durable),
@@ -139,6 +141,7 @@ impl LogStore {
             space: wal.space(),
             wal: Mutex::new(Some(wal)),
             purge_requested: Notify::new(),
+            skipped: Mutex::new(skipped),
             #[cfg(test)]
             intercepted: Default::default(),
             status,
@@ -163,59 +166,6 @@ impl LogStore {
     /// Returns the division of the member's memory.
     pub(super) fn shares(&self) -> Shares {
         self.shared.replication.memory.shares()
-    }
-
-    /// Frees disk space that the log does not need.
-    pub(in crate::cluster::consensus) fn free_space(&self) {
-        if let Some(wal) = self.shared.wal.lock().as_ref() {
-            wal.free_space();
-        }
-    }
-
-    /// Removes entries from memory, or requests a purge, if the entries are too large.
-    pub(in crate::cluster::consensus) fn limit_size(&self) {
-        let Shared { cache, status, durable, .. } = &*self.shared;
-        let is_only_member = status.is_only_member();
-        let mut cache = cache.lock();
-        let bytes_max = self.shares().log_cache();
-        if cache.bytes > bytes_max || (is_only_member && self.purge_point_by_count(&cache).is_some()) {
-            if is_only_member {
-                return self.request_purge();
-            }
-            // The library's index of an entry is one less than that of the log.
-            if let Some(last) = durable.index().min(status.applied()).checked_sub(1) {
-                cache.evict(last, bytes_max);
-            }
-        }
-    }
-
-    /// Returns the library's index of the last entry to purge if the log has too many entries.
-    fn purge_point_by_count(&self, cache: &EntryCache) -> Option<u64> {
-        let kept =
-            self.shared.replication.kept_entries.as_ref().filter(|kept| cache.entries.len() as u64 > kept.end)?;
-        cache.last_log_id()?.index.checked_sub(kept.start)
-    }
-
-    /// Returns the size of the entries that a purge keeps for followers, in bytes. A follower that misses more than the
-    /// size of the stored data catches up faster with a snapshot. A disk that is short keeps only a small segment.
-    fn kept_bytes(&self, store_bytes: u64) -> u64 {
-        if self.shared.space.fullness() >= Fullness::Short {
-            return wal::first_bytes(self.shared.replication.segment_bytes);
-        }
-        store_bytes.max(2 * self.shared.replication.segment_bytes).min(DISK_BYTES_MAX / 2)
-    }
-
-    /// Returns the index of the first entry within the newest `bytes_max` bytes, or `None` if all fit. The plain size
-    /// counts, because it measures the work of a follower. Only while the disk is short, the stored size does.
-    fn first_within(&self, bytes_max: u64) -> Option<u64> {
-        let Shared { entries, space, .. } = &*self.shared;
-        let is_short = space.fullness() >= Fullness::Short;
-        if is_short { entries.first_within(bytes_max) } else { entries.first_within_plain(bytes_max) }
-    }
-
-    /// Returns the index of the last entry before the newest `segment_bytes` bytes of the log, or 0 if there is none.
-    pub(in crate::cluster::consensus) fn last_before_newest_segment(&self) -> u64 {
-        self.first_within(self.shared.replication.segment_bytes).map_or(0, |first| first - 1)
     }
 
     pub(in crate::cluster::consensus) fn status(&self) -> Arc<MemberStatus> {
@@ -303,50 +253,6 @@ impl LogStore {
             return Err(io::Error::new(io::ErrorKind::NotFound, message));
         }
         Ok(entries)
-    }
-
-    pub(in crate::cluster::consensus) fn request_purge(&self) {
-        self.shared.purge_requested.notify_one();
-    }
-
-    /// Waits for a call of [`request_purge`](Self::request_purge).
-    pub(in crate::cluster::consensus) async fn purge_requested(&self) {
-        self.shared.purge_requested.notified().await;
-    }
-
-    /// Returns the library's index of the last entry to purge, or `None` if the entries are small enough. `previous`
-    /// is the result of the previous call, and `store_bytes` the size of the stored data.
-    pub(in crate::cluster::consensus) fn purge_point(
-        &self,
-        is_disk_full: bool,
-        previous: u64,
-        store_bytes: u64,
-    ) -> Option<u64> {
-        let Shared { cache, status, .. } = &*self.shared;
-        let cache = cache.lock();
-        if !is_disk_full && !status.is_only_member() {
-            // The log lacks the records of the initial members, so a new member must start from a snapshot.
-            if cache.purged.is_none() && status.has_learners() {
-                return Some(0);
-            }
-            self.first_within(2 * self.kept_bytes(store_bytes)).filter(|first| *first > previous + 2)?;
-            let last = self.first_within(self.kept_bytes(store_bytes))?.checked_sub(2)?;
-            return cache.purged.is_none_or(|purged| purged.index < last).then_some(last);
-        }
-        let bytes_max = if is_disk_full { 0 } else { self.shares().log_cache() / 2 };
-        let by_count = self.purge_point_by_count(&cache);
-        let mut excess = cache.bytes.saturating_sub(bytes_max);
-        if excess == 0 {
-            return by_count;
-        }
-        for entry in &cache.entries {
-            let bytes = plain_bytes(entry);
-            if bytes >= excess {
-                return Some(entry.log_id.index).max(by_count);
-            }
-            excess -= bytes;
-        }
-        None
     }
 
     /// Writes all queued records and closes the log. Every later write fails.

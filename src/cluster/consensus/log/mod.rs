@@ -9,4 +9,5 @@ mod intercept;
 pub(super) mod log_store;
 pub(super) mod options;
 pub(super) mod recovery;
+mod retention;
 pub(super) mod sampler;
