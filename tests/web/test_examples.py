@@ -23,6 +23,7 @@ class Handler(BaseHTTPRequestHandler):
         body, name = self.rfile.read(int(self.headers["Content-Length"] or 0)), self.path.rpartition("/")[2]
         # The queries of lock.sh contain random values.
         name = "renew" if name.endswith("&renew") else "lock" if name.startswith("lock?") else name
+        name = name.partition("?idempotency_ttl=")[0]
         if faults := self.server.faults.get(name):
             self.wfile.write(faults.pop(0))
             return
@@ -55,7 +56,7 @@ def running(proxy, *command):
 
 def test_the_registry_survives_failed_requests(proxy):
     registry = [sys.executable, ROOT / "examples/registry.py"]
-    proxy.faults.update(grant=[TRUNCATED], kv=[REFUSED] * 3 + [FORBIDDEN], revoke=[REFUSED] * 3)
+    proxy.faults.update(grant=[TRUNCATED], kv=[FORBIDDEN] + [REFUSED] * 3, revoke=[REFUSED] * 3)
     proxy.faults["kv?prefix=services%2Fweb%2F"] = [b""]
     with running(proxy, *registry, "register", "web", "a:80") as example:
         example.wait_ready(lambda: "registered" in example.log_text())

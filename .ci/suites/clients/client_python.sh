@@ -2,7 +2,7 @@
 # Installs the Python client outside the checkout, and tests it with real members and faults.
 source "$(dirname "$0")/../../lib.sh"
 
-readonly TESTS=80
+readonly TESTS=97
 
 python_environment client --requirement tests/clients/python/requirements.txt || skip "the Python packages are not available here"
 have openssl openssl && unpacked_packages proxies nginx haproxy liblua5.3-0 libopentracing-c-wrapper0 libopentracing1 ||

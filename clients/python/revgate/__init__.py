@@ -41,7 +41,7 @@ PROGRESS = "1s"
 SILENCE_SECONDS = 4
 PAUSE_SECONDS_MIN = 0.25
 PAUSE_SECONDS_MAX = 4
-# A connection that was idle for longer may be broken without a sign, which would leave the outcome of a write unknown.
+# A connection that was idle for longer may be broken without a sign, which would cost a call one attempt.
 _IDLE_SECONDS_MAX = 2
 # Further calls wait in a queue. Renewals have a queue of their own, and waits for a lock or a change need none.
 _REQUESTS_MAX = 32
@@ -53,6 +53,13 @@ _POLL_SECONDS_MAX = 45
 _CLEANUP_SECONDS = 3
 # The longest TTL that the server gives a place in the queue of a lock.
 _QUEUE_SECONDS_MAX = 10
+# The server keeps the result of a write for at most this time, and a generated key asks for the timeout plus the extra.
+_RECORD_SECONDS_MAX = 600
+_RECORD_EXTRA_SECONDS = 60
+# The last attempt must reach the server while the record exists.
+_RECORD_MARGIN_SECONDS = 15
+# After a cluster has refused idempotency keys, writes omit them for this time. An upgrade or a takeover can end that.
+_KEYLESS_SECONDS = 5
 _NETWORK_ERRORS = (OSError, HTTPException, ValueError)
 
 _log = logging.getLogger("revgate")
@@ -81,7 +88,10 @@ class Refused(RevgateError):
 
 
 class OutcomeUnknown(RevgateError):
-    """The write may or may not have happened."""
+    """The write may or may not have happened. The same call with `idempotency_key` takes effect at most once."""
+
+    # None if the write had no key, so that a repetition is not safe.
+    idempotency_key: str | None = None
 
 
 @dataclass(frozen=True)
@@ -160,17 +170,25 @@ class Client:
             return _entry(self._read(_Request("GET", _url("/kv", key=key, meta=""))))
         return None
 
-    def put(self, key: str, value: Value, *, if_revision: int | None = None, ttl: float | None = None) -> int:
+    def put(
+        self,
+        key: str,
+        value: Value,
+        *,
+        if_revision: int | None = None,
+        ttl: float | None = None,
+        idempotency_key: str | None = None,
+    ) -> int:
         """Returns the new revision. With `if_revision=0`, the key must not exist."""
-        return self._write("put", key, if_revision, value=_bytes(value), ttl=ttl).revision
+        return self._write("put", key, if_revision, idempotency_key, value=_bytes(value), ttl=ttl).revision
 
-    def delete(self, key: str, *, if_revision: int | None = None) -> bool:
+    def delete(self, key: str, *, if_revision: int | None = None, idempotency_key: str | None = None) -> bool:
         """Returns True if the key existed."""
-        return bool(self._write("delete", key, if_revision).results[0]["deleted"])
+        return bool(self._write("delete", key, if_revision, idempotency_key).results[0]["deleted"])
 
-    def add(self, key: str, amount: int = 1, *, ttl: float | None = None) -> int:
+    def add(self, key: str, amount: int = 1, *, ttl: float | None = None, idempotency_key: str | None = None) -> int:
         """Returns the sum. The TTL applies only if the call creates the key."""
-        return int(self._write("add", key, None, value=str(amount), ttl=ttl).results[0].value)
+        return int(self._write("add", key, None, idempotency_key, value=str(amount), ttl=ttl).results[0].value)
 
     def update(self, key: str, change: Callable[[bytes | None], Value], *, ttl: float | None = None) -> Entry:
         """Writes `change(old value)`, and begins again if another client has written first."""
@@ -196,17 +214,12 @@ class Client:
                 if error.code != "compacted" or not retries.pause(client._is_stopped):
                     raise
 
-    def transaction(self, steps: Steps, conditions: Steps = ()) -> Committed:
+    def transaction(self, steps: Steps, conditions: Steps = (), *, idempotency_key: str | None = None) -> Committed:
         """Applies all steps if all conditions hold. They have the form of `do` and `if` in docs/keys.md."""
         body = {"if": [_encoded(item) for item in conditions], "do": [_encoded(item) for item in steps]}
         request = _Request("POST", "/kv", _json(**body))
-        if all("get" in step for step in body["do"]):
-            reply = self._read(request)
-        else:
-            # A key never returns to a revision, so only one of two attempts can succeed. It can be missing twice.
-            written = {step.get(verb) for step in body["do"] for verb in ("put", "add", "delete")} - {None, ""}
-            is_guarded = any(item.get("revision") and item.get("key") in written for item in body["if"])
-            reply = self._call(request, tries=2 if is_guarded else 1)
+        is_read = idempotency_key is None and all("get" in step for step in body["do"])
+        reply = self._read(request) if is_read else self._commit(request, idempotency_key)
         return Committed(reply["revision"], [_result(item) for item in reply["results"]])
 
     def mirror(
@@ -268,51 +281,82 @@ class Client:
     def _read(self, request: _Request) -> Any:
         """Sends a request that changes no key."""
         try:
-            return self._call(request, tries=math.inf)
+            return self._call(request)
         except OutcomeUnknown as error:
             raise Refused(*error.args) from None
 
-    def _write(self, verb: str, key: str, revision: int | None, **fields: object) -> Committed:
-        # A transaction is a POST. A proxy such as nginx repeats a PUT or a DELETE after it has lost the response.
-        return self.transaction(*_single_step(verb, key, revision, fields))
+    def _write(
+        self, verb: str, key: str, revision: int | None, idempotency_key: str | None = None, **fields: object
+    ) -> Committed:
+        # A transaction is a POST. A proxy such as nginx repeats a PUT or a DELETE, also one without an idempotency key.
+        return self.transaction(*_single_step(verb, key, revision, fields), idempotency_key=idempotency_key)
 
-    def _call(self, request: _Request, tries: float) -> Any:
-        """Repeats a request until the timeout, or until `tries` attempts have had an unknown outcome.
-
-        An infinite number marks an idempotent request, whose refusal is the whole truth even after such an attempt.
-        """
+    def _call(self, request: _Request) -> Any:
+        """Sends an idempotent request, whose refusal is the whole truth even after an attempt without a response."""
         client = self._until()
-        with self._queue.get().turn(self._timeout) if self._is_queued else contextlib.nullcontext():
-            return client._repeat(request, tries)
+        with self._turn():
+            return client._repeat(request, _Retries(self._timeout), "idempotent")
 
-    def _repeat(self, request: _Request, tries: float) -> Any:
-        retries, unknown = _Retries(self._timeout), None
-        is_idempotent, share = tries == math.inf, self._timeout / 3
+    def _commit(self, request: _Request, given_key: str | None) -> Any:
+        """Sends a write so that it takes effect at most once."""
+        client = self._until()
+        with _resuming(given_key), self._turn():
+            retries = _Retries(self._timeout)
+            if given_key is not None or time.monotonic() >= self._transport.keyless_until:
+                try:
+                    return client._repeat_with_key(request, retries, _IdempotencyKey(given_key, self._timeout))
+                except Refused as error:
+                    if given_key is not None or error.code != "idempotency_unsupported":
+                        raise
+                    self._transport.keyless_until = time.monotonic() + _KEYLESS_SECONDS
+            return client._repeat(request, retries, "keyless")
+
+    def _turn(self) -> contextlib.AbstractContextManager[None]:
+        return self._queue.get().turn(self._timeout) if self._is_queued else contextlib.nullcontext()
+
+    def _repeat_with_key(self, request: _Request, retries: _Retries, key: _IdempotencyKey) -> Any:
+        try:
+            return self._until(key.has_expired)._repeat(key.attach(request), retries, "keyed")
+        except RevgateError as error:
+            failure = error
+            if error.code == "stopped" and key.has_expired():
+                failure = type(error)("expired", "the idempotency key is too old for a safe repetition")
+            if isinstance(failure, OutcomeUnknown):
+                failure.idempotency_key = key.text
+            raise failure from None
+
+    def _repeat(self, request: _Request, retries: _Retries, kind: Literal["idempotent", "keyed", "keyless"]) -> Any:
+        """Repeats a request until the timeout. A keyless write ends at its first attempt with an unknown outcome."""
+        unknown, share, silent = None, self._timeout / 3, set()
         while True:
             endpoint, left, began = self._transport.current, retries.seconds_left(), time.monotonic()
             # A member that hangs must leave time for the others, unless no other attempt may follow.
-            seconds = request.wait_seconds or (left if tries == 1 else min(left, share))
+            seconds = request.wait_seconds or (left if kind == "keyless" else min(left, share))
             try:
                 with self._open(endpoint, request, min(left, share), seconds) as response:
                     return _reply(response)
             except RevgateError as error:
                 if isinstance(error, OutcomeUnknown):
-                    unknown, tries = unknown or error, tries - 1
+                    unknown = unknown or error
                 if error.code == "stopped":
                     raise _stopped(OutcomeUnknown if unknown else Refused) from None
                 if error.code == "silent" and request.wait_seconds:
                     raise
-                if _is_temporary(error):
-                    self._transport.leave(endpoint)
-                    # All members may be slow, as for a login.
-                    if time.monotonic() - began >= share:
-                        share *= 2
-                    if tries and (retries.pause(self._is_stopped) or self._is_stopped()):
-                        # After a stop, the next attempt ends before it sends anything.
-                        continue
-                elif is_idempotent:
+                if _is_recorded(error) or (kind == "idempotent" and not _is_temporary(error)):
                     raise
-                raise (unknown or error) from None
+                if not (_is_temporary(error) or (unknown and _may_pass(error))):
+                    raise (unknown or error) from None
+                self._transport.leave(endpoint)
+                if time.monotonic() - began >= share:
+                    silent.add(endpoint)
+                    # All members may be slow, as for a login. But a leader that hangs also stalls a write on the
+                    # other members, and a longer attempt on that leader would use up the timeout.
+                    is_stalled = kind == "keyed" and error.code == "silent"
+                    if not is_stalled or len(silent) == len(self._transport.endpoints):
+                        share *= 2
+                # After a stop, the next attempt ends before it sends anything.
+                if (unknown and kind == "keyless") or not (retries.pause(self._is_stopped) or self._is_stopped()):
+                    raise (unknown or error) from None
 
     @contextlib.contextmanager
     def _open(self, endpoint: SplitResult, request: _Request, setup: float, seconds: float) -> Iterator[HTTPResponse]:
@@ -375,19 +419,29 @@ class Lock(_KeyHandle):
         self.revision, self._client = kept.revision, client
         self.lost: threading.Event = kept.ended
 
-    def put(self, key: str, value: Value, *, if_revision: int | None = None, ttl: float | None = None) -> int:
+    def put(
+        self,
+        key: str,
+        value: Value,
+        *,
+        if_revision: int | None = None,
+        ttl: float | None = None,
+        idempotency_key: str | None = None,
+    ) -> int:
         """Like `Client.put`, but writes only while the lock is held."""
-        return self.transaction(*_single_step("put", key, if_revision, {"value": _bytes(value), "ttl": ttl})).revision
+        step = _single_step("put", key, if_revision, {"value": _bytes(value), "ttl": ttl})
+        return self.transaction(*step, idempotency_key=idempotency_key).revision
 
-    def transaction(self, steps: Steps, conditions: Steps = ()) -> Committed:
+    def transaction(self, steps: Steps, conditions: Steps = (), *, idempotency_key: str | None = None) -> Committed:
         """Like `Client.transaction`, but writes only while the lock is held."""
-        return self._transaction(self._client, steps, conditions)
+        return self._transaction(self._client, steps, conditions, idempotency_key)
 
-    def _transaction(self, client: Client, steps: Steps, conditions: Steps) -> Committed:
+    def _transaction(self, client: Client, steps: Steps, conditions: Steps, idempotency_key: str | None) -> Committed:
         if self._kept.ended.is_inherited():
             raise Refused("changed", f"the lock {self.key!r} belongs to the parent of this process")
         try:
-            return client.transaction(steps, [{"key": self.key, "revision": self.revision}, *conditions])
+            fence = {"key": self.key, "revision": self.revision}
+            return client.transaction(steps, [fence, *conditions], idempotency_key=idempotency_key)
         except Refused as error:
             if any(entry.get("key") == self.key for entry in error.problem.get("failed", [])):
                 self.lost.set()
@@ -430,14 +484,24 @@ class AsyncClient:
     async def get(self, key: str) -> Entry | None:
         return await self._request(lambda client: client.get(key))
 
-    async def put(self, key: str, value: Value, *, if_revision: int | None = None, ttl: float | None = None) -> int:
-        return await self._request(lambda client: client.put(key, value, if_revision=if_revision, ttl=ttl))
+    async def put(
+        self,
+        key: str,
+        value: Value,
+        *,
+        if_revision: int | None = None,
+        ttl: float | None = None,
+        idempotency_key: str | None = None,
+    ) -> int:
+        return (await self._write("put", key, if_revision, idempotency_key, value=_bytes(value), ttl=ttl)).revision
 
-    async def delete(self, key: str, *, if_revision: int | None = None) -> bool:
-        return await self._request(lambda client: client.delete(key, if_revision=if_revision))
+    async def delete(self, key: str, *, if_revision: int | None = None, idempotency_key: str | None = None) -> bool:
+        return bool((await self._write("delete", key, if_revision, idempotency_key)).results[0]["deleted"])
 
-    async def add(self, key: str, amount: int = 1, *, ttl: float | None = None) -> int:
-        return await self._request(lambda client: client.add(key, amount, ttl=ttl))
+    async def add(
+        self, key: str, amount: int = 1, *, ttl: float | None = None, idempotency_key: str | None = None
+    ) -> int:
+        return int((await self._write("add", key, None, idempotency_key, value=str(amount), ttl=ttl)).results[0].value)
 
     async def update(
         self, key: str, change: Callable[[bytes | None], Value | Awaitable[Value]], *, ttl: float | None = None
@@ -455,8 +519,13 @@ class AsyncClient:
     async def list(self, prefix: str) -> Listing:
         return await self._request(lambda client: client.list(prefix))
 
-    async def transaction(self, steps: Steps, conditions: Steps = ()) -> Committed:
-        return await self._request(lambda client: client.transaction(steps, conditions))
+    async def transaction(
+        self, steps: Steps, conditions: Steps = (), *, idempotency_key: str | None = None
+    ) -> Committed:
+        with _resuming(idempotency_key):
+            return await self._request(
+                lambda client: client.transaction(steps, conditions, idempotency_key=idempotency_key)
+            )
 
     async def mirror(
         self, prefix: Names, *, keys: Names = (), match: Names = (), stop: asyncio.Event | None = None
@@ -498,6 +567,11 @@ class AsyncClient:
             return AsyncLock(self, await call.run(lambda: Lock(client, name, holder, ttl, seconds, _stop_of(stop))))
 
         return _Opening(acquire())
+
+    async def _write(
+        self, verb: str, key: str, revision: int | None, idempotency_key: str | None, **fields: object
+    ) -> Committed:
+        return await self.transaction(*_single_step(verb, key, revision, fields), idempotency_key=idempotency_key)
 
     async def _request[T](self, action: Callable[[Client], T], view: Client | None = None) -> T:
         call, since = _Call(self._calls), time.monotonic()
@@ -550,12 +624,25 @@ class AsyncLock(_AsyncKeyHandle):
         self.revision = lock.revision
         self.lost: asyncio.Event = _AsyncEnd(lock._kept.ended)
 
-    async def put(self, key: str, value: Value, *, if_revision: int | None = None, ttl: float | None = None) -> int:
+    async def put(
+        self,
+        key: str,
+        value: Value,
+        *,
+        if_revision: int | None = None,
+        ttl: float | None = None,
+        idempotency_key: str | None = None,
+    ) -> int:
         step = _single_step("put", key, if_revision, {"value": _bytes(value), "ttl": ttl})
-        return (await self.transaction(*step)).revision
+        return (await self.transaction(*step, idempotency_key=idempotency_key)).revision
 
-    async def transaction(self, steps: Steps, conditions: Steps = ()) -> Committed:
-        return await self._client._request(lambda client: self._handle._transaction(client, steps, conditions))
+    async def transaction(
+        self, steps: Steps, conditions: Steps = (), *, idempotency_key: str | None = None
+    ) -> Committed:
+        with _resuming(idempotency_key):
+            return await self._client._request(
+                lambda client: self._handle._transaction(client, steps, conditions, idempotency_key)
+            )
 
 
 class _Opening[Handle: _AsyncKeyHandle](Coroutine[Any, Any, Handle]):
@@ -811,7 +898,7 @@ class _KeptValue(_KeptKey):
                 if not _delete(client, self.key, self._revision):
                     return
             with _unless("not_found"):
-                client._call(_Request("POST", "/v3/lease/revoke", _json(ID=self._lease)), tries=math.inf)
+                client._call(_Request("POST", "/v3/lease/revoke", _json(ID=self._lease)))
 
 
 class _KeptLock(_KeptKey):
@@ -858,7 +945,7 @@ class _KeptLock(_KeptKey):
         """Sends the claim. The server continues an earlier request, or leaves the queue when `wait` is over."""
         url = _url("/lock", name=self._name, claim=self._claim, ttl=self._ttl, wait=f"{wait:.3f}")
         self.revision, self._renewed = 0, time.monotonic()
-        granted = client._call(_Request("PUT", url, self._holder, wait_seconds=seconds), tries=math.inf)
+        granted = client._call(_Request("PUT", url, self._holder, wait_seconds=seconds))
         self.key, self.revision, self._ttl = granted["key"], granted["revision"], granted["ttl"]
 
     def _seconds_until(self, fraction: float) -> float:
@@ -1055,6 +1142,33 @@ class _Request:
     wait_seconds: float | None = None
 
 
+class _IdempotencyKey:
+    """The key of one write. A generated key contains its life and its start, so any process can resume the write."""
+
+    GENERATED = re.compile(r"revgate-[0-9a-f]{32}-([0-9]{2,3})s-([0-9]{1,12})")
+
+    def __init__(self, text: str | None, timeout: float) -> None:
+        now = time.time()
+        if text is None:
+            life = min(math.ceil(timeout) + _RECORD_EXTRA_SECONDS, _RECORD_SECONDS_MAX)
+            text = f"revgate-{secrets.token_hex(16)}-{life}s-{int(now)}"
+        if not (isinstance(text, str) and re.fullmatch("[ -~]{1,255}", text)):
+            raise ValueError("an idempotency key is a str of 1 to 255 printable ASCII characters")
+        parts = self.GENERATED.fullmatch(text)
+        self.text, self._life = text, int(parts[1]) if parts else _RECORD_SECONDS_MAX
+        self._end = (int(parts[2]) if parts else now) + self._life - _RECORD_MARGIN_SECONDS
+        self._monotonic_end = time.monotonic() + self._end - now
+
+    def has_expired(self) -> bool:
+        # The monotonic clock stands still while the machine is suspended, and the wall clock can be set back.
+        return time.time() >= self._end or time.monotonic() >= self._monotonic_end
+
+    def attach(self, request: _Request) -> _Request:
+        # For printable ASCII, a string of JSON is also a string of an HTTP header.
+        headers = {**request.headers, "Idempotency-Key": json.dumps(self.text)}
+        return replace(request, url=_url(request.url, idempotency_ttl=f"{self._life}s"), headers=headers)
+
+
 class _Patience(NamedTuple):
     # The time to log in or to connect.
     setup: float
@@ -1181,7 +1295,7 @@ class _Transport:
             # Python would refuse a CA without `keyUsage`, which revgate, etcd and curl accept.
             tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
         self._tls = tls if isinstance(tls, ssl.SSLContext) else None
-        self.current, self.closings = self.endpoints[0], 0
+        self.current, self.closings, self.keyless_until = self.endpoints[0], 0, -math.inf
         # Each connection has its endpoint, and the time of its last use.
         # Threads use only atomic operations of the dictionary, so it needs no mutex.
         self._idle: dict[_Socket, tuple[SplitResult, float]] = {}
@@ -1433,6 +1547,9 @@ def _error(status: int, content: bytes, request: _Request) -> RevgateError:
         case {"code": str(code), "detail": str(detail), "title": str()} if problem.get("status") == status:
             # The place of a client in the queue of a lock has expired. The same request gets a new one.
             code = "unavailable" if detail == "mutex: session is expired" else code
+            # A member of 1.2 refuses the parameter or the header as unknown.
+            is_about_key = "Idempotency-Key" in request.headers and re.search("idempotency(_ttl|-key)", detail)
+            code = "idempotency_unsupported" if code == "bad_request" and is_about_key else code
             is_refused = status < 500 or code in ("unavailable", "no_space", "quota_exceeded")
             return (Refused if is_refused else OutcomeUnknown)(code, detail, status, problem)
         case {"code": int(number), "message": str(detail)} if status < 500 and request.url.startswith("/v3/"):
@@ -1447,6 +1564,31 @@ def _error(status: int, content: bytes, request: _Request) -> RevgateError:
 
 def _is_temporary(error: RevgateError) -> bool:
     return isinstance(error, OutcomeUnknown) or error.code in ("unreachable", "unavailable", "replaced")
+
+
+def _is_recorded(error: RevgateError) -> bool:
+    """Returns True for a refusal that the server records, so that it holds for all attempts with the key."""
+    return bool(error.problem) and error.code in ("changed", "not_a_number", "not_found")
+
+
+def _may_pass(error: RevgateError) -> bool:
+    """Returns True if a later attempt may get past this refusal to the result of an earlier one."""
+    codes = "unexpected", "unauthenticated", "forbidden", "no_space", "quota_exceeded"
+    return error.code in codes and not error._is_wrong_password
+
+
+@contextlib.contextmanager
+def _resuming(key: str | None) -> Iterator[None]:
+    """Keeps the outcome of an earlier call unknown. A caller gets a generated key only from such a call."""
+    try:
+        yield
+    except Refused as error:
+        is_resumed = isinstance(key, str) and _IdempotencyKey.GENERATED.fullmatch(key)
+        if not is_resumed or _is_recorded(error) or error.code == "idempotency_mismatch":
+            raise
+        unknown = OutcomeUnknown(*error.args)
+        unknown.idempotency_key = key
+        raise unknown from None
 
 
 @contextlib.contextmanager
@@ -1470,7 +1612,7 @@ def _renew(client: Client, key: str, revision: int) -> bool:
 def _delete(client: Client, key: str, revision: int) -> bool:
     """Deletes one version of a key. Returns False if another version exists."""
     try:
-        client._call(_Request("DELETE", _url("/kv", key=key), None, {"If-Match": str(revision)}), tries=math.inf)
+        client._call(_Request("DELETE", _url("/kv", key=key), None, {"If-Match": str(revision)}))
     except Refused as error:
         if error.code != "changed":
             raise

@@ -12,7 +12,7 @@ from revgate import Refused
 from servers import call
 
 # Patterns for the request line and the body.
-WRITE, RENEWAL, LOGIN = '"do"', "&renew", "/authenticate"
+WRITE, KEYED, RENEWAL, LOGIN = '"do"', "idempotency_ttl=", "&renew", "/authenticate"
 
 
 def respond(status, body=b"", headers=""):
@@ -21,8 +21,8 @@ def respond(status, body=b"", headers=""):
     return lambda handler: handler.wfile.write(head.encode() + body)
 
 
-def problem(status, code):
-    return respond(status, json.dumps({"title": "Mock", "status": status, "code": code, "detail": "mock"}).encode())
+def problem(status, code, detail="mock"):
+    return respond(status, json.dumps({"title": "Mock", "status": status, "code": code, "detail": detail}).encode())
 
 
 def lose_request(handler):
@@ -36,6 +36,12 @@ def lose_response(handler):
 
 def hang(handler):
     handler.server.is_over.wait()
+
+
+# The faults that leave the outcome of a write unknown.
+UNKNOWN = [lose_request, lose_response, respond(503), respond(502), problem(504, "timeout")]
+UNKNOWN += [respond(200, body) for body in (b"<html>", b"{}", b"[]")]
+UNSUPPORTED = problem(400, "idempotency_unsupported")
 
 
 def trickle(handler):
@@ -57,6 +63,7 @@ class Handler(BaseHTTPRequestHandler):
         self.body = self.rfile.read(int(self.headers["Content-Length"] or 0))
         text = f"{self.requestline} {self.body.decode(errors='replace')}"
         self.server.requests.append(text)
+        self.server.keys.append(self.headers["Idempotency-Key"])
         faults = next((faults for pattern, faults in self.server.faults.items() if pattern in text and faults), None)
         with contextlib.suppress(OSError):
             (faults.pop(0) if faults else Handler.pass_on)(self)
@@ -82,7 +89,7 @@ class Proxy(ThreadingHTTPServer):
     def __init__(self, target):
         super().__init__((HOST, 0), Handler)
         self.target, self.url = target, f"http://{HOST}:{self.server_port}"
-        self.faults, self.requests, self.is_over = {}, [], threading.Event()
+        self.faults, self.requests, self.keys, self.is_over = {}, [], [], threading.Event()
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
 
     def count(self, pattern):

@@ -1,19 +1,10 @@
 """The requests that the client repeats, and the outcomes that it reports."""
 
 import signal
-from types import SimpleNamespace
 
-import pytest
-from faults import WRITE, Proxy, hang, is_leader, lose_request, lose_response, problem, refused, respond
+from faults import UNKNOWN, WRITE, Proxy, hang, is_leader, problem, refused, respond
 from kit.launcher import HOST, reserve_port
-from revgate import Client, OutcomeUnknown
-
-UNKNOWN = [lose_request, lose_response, respond(503), respond(502), problem(504, "timeout")]
-UNKNOWN += [respond(200, body) for body in (b"<html>", b"{}", b"[]")]
-
-
-def increase(client):
-    return client.update("n", lambda old: str(int(old or 0) + 1))
+from revgate import Client
 
 
 def test_reads_are_repeated_after_every_fault(client, proxy):
@@ -35,20 +26,6 @@ def test_a_failed_read_is_refused_and_is_not_a_missing_key(proxy):
         Client(proxy.url, timeout=3).get("a")
 
 
-def test_a_write_with_an_unknown_outcome_is_sent_once(client, proxy):
-    faulty, other = Client(proxy.url), client.put("other", "1")
-    writes = [lambda: faulty.add("n"), lambda: faulty.put("a", "1"), lambda: faulty.delete("a")]
-    writes.append(lambda: faulty.put("b", "1", if_revision=0))
-    writes.append(lambda: faulty.transaction([{"add": "m", "value": 1}], [{"key": "other", "revision": other}]))
-    for write in writes:
-        for fault in UNKNOWN:
-            proxy.faults[WRITE] = [fault]
-            with pytest.raises(OutcomeUnknown):
-                write()
-    assert proxy.count(WRITE) == len(writes) * len(UNKNOWN)
-    assert client.get("n").text == client.get("m").text == "1"
-
-
 def test_a_write_that_was_not_applied_is_repeated(stack, proxy):
     closed = f"{HOST}:{stack.enter_context(reserve_port()).getsockname()[1]}"
     proxy.faults[WRITE] = [problem(503, "unavailable")] * 2
@@ -58,28 +35,6 @@ def test_a_write_that_was_not_applied_is_repeated(stack, proxy):
     proxy.faults[WRITE] = [problem(507, "no_space")]
     with refused("no_space"):
         Client(proxy.url).add("n")
-
-
-def test_an_update_never_applies_twice(client, proxy):
-    faulty = Client(proxy.url)
-    increase(client)
-    proxy.faults[WRITE] = [lose_request]
-    assert increase(faulty).text == "2"
-    for faults in ([lose_response], [lose_response, problem(403, "forbidden")], [lose_request] * 2):
-        proxy.faults[WRITE] = faults
-        with pytest.raises(OutcomeUnknown):
-            increase(faulty)
-    assert client.get("n").text == "4"
-
-
-def test_a_proxy_does_not_repeat_an_update(client, store, proxy):
-    increase(client)
-    store.members = [SimpleNamespace(port=proxy.server_port)]
-    behind_nginx = Client(store.proxy("nginx").url)
-    proxy.faults.update({"PUT": [lose_response], WRITE: [lose_response]})
-    with pytest.raises(OutcomeUnknown):
-        increase(behind_nginx)
-    assert client.get("n").text == "2"
 
 
 def test_a_write_avoids_a_connection_that_was_closed(relay):

@@ -9,7 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from faults import (
+    KEYED,
     RENEWAL,
+    UNSUPPORTED,
     WRITE,
     hang,
     has_threads,
@@ -83,6 +85,24 @@ def test_a_delayed_write_of_a_held_key_has_no_effect(client, store, proxy):
         lose_request(handler)
 
     proxy.faults[WRITE] = [delay, lose_response]
+    with Client(proxy.url).hold("a", "1", ttl=LONG) as held:
+        proxy.faults[WRITE] = [delay, lose_response]
+        held.set("2")
+        held.set("3")
+        assert [handler.forward()[0] for handler in delayed] == [200, 200]
+        assert (client.get("a").text, client.get("a").version) == ("3", 3)
+    assert [handler.forward()[0] for handler in delayed] == [200, 200]
+    assert_nothing_left(client, store)
+
+
+def test_a_delayed_write_of_a_held_key_has_no_effect_without_idempotency_keys(client, store, proxy):
+    delayed = []
+
+    def delay(handler):
+        delayed.append(handler)
+        lose_request(handler)
+
+    proxy.faults.update({KEYED: [UNSUPPORTED] * 100, WRITE: [delay, lose_response]})
     with Client(proxy.url).hold("a", "1", ttl=LONG) as held:
         proxy.faults[WRITE] = [delay, lose_response]
         held.set("2")

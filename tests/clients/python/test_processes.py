@@ -103,6 +103,7 @@ def test_close_ends_running_calls_but_no_renewal(proxy):
         until(lambda: proxy.count(WRITE) and proxy.count("watch"), "both calls hang")
         faulty.close()
         assert isinstance(write.exception(WAIT_SECONDS_MAX), OutcomeUnknown)
+        assert f'"{write.exception().idempotency_key}"' in proxy.keys
         assert all(state.stale for state in states.result(WAIT_SECONDS_MAX))
         renewals = proxy.count(RENEWAL)
         until(lambda: proxy.count(RENEWAL) > renewals + 1, "the lock is renewed")
