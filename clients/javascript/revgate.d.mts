@@ -8,7 +8,10 @@ export type Entry = {
     version: number;
     lease?: string;
 };
-export type PutOptions = {
+export type WriteOptions = {
+    idempotencyKey?: string;
+};
+export type PutOptions = WriteOptions & {
     ifRevision?: number;
     ttl?: number;
 };
@@ -40,6 +43,7 @@ export type Committed = {
     results: (Partial<Entry & {
         keys: Entry[];
         deleted: number;
+        omitted: true;
     }> | null)[];
 };
 export type State = {
@@ -87,6 +91,11 @@ export declare class Refused extends RevgateError {
 /** The write may or may not have happened. */
 export declare class OutcomeUnknown extends RevgateError {
     name: string;
+    /**
+     * The option with which the same call learns the outcome. It is missing if a repetition could write twice.
+     * @type {string | undefined}
+     */
+    idempotencyKey: string | undefined;
 }
 export declare class Client {
     #private;
@@ -110,8 +119,8 @@ export declare class Client {
     get(key: string): Promise<Entry | undefined>;
     /** Returns the revision. @param {string} key @param {Value} value @param {PutOptions} options */
     put(key: string, value: Value, options?: PutOptions): Promise<number>;
-    /** Returns true if the key existed. @param {string} key @param {{ifRevision?: number}} options */
-    delete(key: string, options?: {
+    /** Returns true if the key existed. @param {string} key @param {WriteOptions & {ifRevision?: number}} options */
+    delete(key: string, options?: WriteOptions & {
         ifRevision?: number;
     }): Promise<boolean>;
     /**
@@ -127,13 +136,13 @@ export declare class Client {
         entries: Entry[];
         revision: number;
     }>;
-    /** @param {Step[]} steps @param {Condition[]} conditions @returns {Promise<Committed>} */
-    transaction(steps: Step[], conditions?: Condition[]): Promise<Committed>;
+    /** @param {Step[]} steps @param {Condition[]} conditions @param {WriteOptions} options @returns {Promise<Committed>} */
+    transaction(steps: Step[], conditions?: Condition[], options?: WriteOptions): Promise<Committed>;
     /**
      * Returns the sum, as a bigint if a number would round it. `ttl` applies only if the call creates the key.
-     * @param {string} key @param {number | bigint} amount @param {{ttl?: number}} options
+     * @param {string} key @param {number | bigint} amount @param {WriteOptions & {ttl?: number}} options
      */
-    add(key: string, amount?: number | bigint, options?: {
+    add(key: string, amount?: number | bigint, options?: WriteOptions & {
         ttl?: number;
     }): Promise<number | bigint>;
     /**
@@ -181,12 +190,17 @@ export type Exchange = {
     method?: string;
     body?: string;
     ifRevision?: number;
+    idempotencyKey?: string;
     field?: string;
 };
 export type Rules = {
     isRead?: boolean;
     /**
-     * True for a write that takes effect at most once, however often it is sent.
+     * True for a write with an idempotency key.
+     */
+    hasKey?: boolean;
+    /**
+     * True for a request for a lock, or a release, which is safe to repeat without a key.
      */
     isRepeatable?: boolean;
     /**

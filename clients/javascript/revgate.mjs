@@ -9,11 +9,12 @@
  * @typedef {string | Uint8Array} Value Text, or bytes if the value is not UTF-8.
  * @typedef {string | string[]} Names
  * @typedef {{key: string, value: Value, revision: number, created: number, version: number, lease?: string}} Entry
- * @typedef {{ifRevision?: number, ttl?: number}} PutOptions With `ifRevision: 0`, the key must not exist.
+ * @typedef {{idempotencyKey?: string}} WriteOptions Calls with the same key take effect once, and get the same result.
+ * @typedef {WriteOptions & {ifRevision?: number, ttl?: number}} PutOptions With `ifRevision: 0`, the key must not exist.
  * @typedef {{key: string} & ({revision: number} | {value: Value} | {exists: boolean})} Condition
  * @typedef {{put: string, value: Value, ttl?: number, lease?: string} | {delete: string} | {get: string}
  *   | {add: string, value: number | bigint, ttl?: number}} Step
- * @typedef {{revision: number, results: (Partial<Entry & {keys: Entry[], deleted: number}> | null)[]}} Committed
+ * @typedef {{revision: number, results: (Partial<Entry & {keys: Entry[], deleted: number, omitted: true}> | null)[]}} Committed
  *
  * @typedef {object} State
  * @property {ReadonlyMap<string, Value>} keys The folder at `revision`. Both maps change when you take the next state.
@@ -32,14 +33,25 @@ const SILENCE_MS = 4000;
 const HANDSHAKE_MS = 10_000;
 /** A WebSocket has no flow control. With this many unread messages, the mirror closes it and resumes later. */
 const UNREAD_MAX = 10_000;
-/** After this silence, a read precedes a write, so that a dead member does not make the outcome unknown. */
+/** After this silence, a read precedes a write without a key, so that a dead member does not make the outcome unknown. */
 const PROBE_AFTER_MS = 20;
+/** Time for the first attempt of a write with a key, however long the timeout is. */
+const ATTEMPT_MS_MAX = 5000;
+/** The longest time for which the store records the result of an idempotency key. */
+const RECORD_MS_MAX = 600_000;
+/** The record of a generated key outlives the timeout by this time, so that the caller can go on. */
+const RECORD_EXTRA_MS = 60_000;
+/** No attempt begins this close to the end of its record, because it could arrive after that end. */
+const RECORD_MARGIN_MS = 15_000;
+/** A client remembers this many keys whose outcomes are unknown. */
+const UNSETTLED_MAX = 10_000;
 /** A waiter repeats its request at this interval, and so leaves a frozen member. Its claim keeps its place. */
 const LOCK_REQUEST_MS = 5000;
 /** Further requests wait in a queue. A browser has six connections for a host, and delays many pending handshakes. */
 const REQUESTS_MAX = IS_BROWSER ? 4 : 16;
 /** With this code, a close frame deletes no held key, and gives up no place in the queue of a lock. */
 const CLOSE_KEEPING = 4307;
+const EXPIRED = { code: "expired", detail: "the store may have forgotten the idempotency key, so the write is not repeated" };
 const SOCKET_FAILED = "the WebSocket has failed: the server is unreachable, or refuses this origin";
 const FOREIGN_RESPONSE = "the response is not one of revgate's API";
 
@@ -64,6 +76,11 @@ export class Refused extends RevgateError {
 /** The write may or may not have happened. */
 export class OutcomeUnknown extends RevgateError {
   name = "OutcomeUnknown";
+  /**
+   * The option with which the same call learns the outcome. It is missing if a repetition could write twice.
+   * @type {string | undefined}
+   */
+  idempotencyKey;
 }
 
 export class Client {
@@ -94,14 +111,14 @@ export class Client {
 
   /** Returns the revision. @param {string} key @param {Value} value @param {PutOptions} options */
   async put(key, value, options = {}) {
-    const { ifRevision, ttl } = checkOptions(options, "ifRevision", "ttl");
-    return (await this.#cluster.write(key, checkValue(value), { ifRevision, ttl })).revision;
+    const { ifRevision, ttl, idempotencyKey } = checkOptions(options, "ifRevision", "ttl", "idempotencyKey");
+    return (await this.#cluster.write(key, checkValue(value), { ifRevision, ttl }, { idempotencyKey })).revision;
   }
 
-  /** Returns true if the key existed. @param {string} key @param {{ifRevision?: number}} options */
+  /** Returns true if the key existed. @param {string} key @param {WriteOptions & {ifRevision?: number}} options */
   async delete(key, options = {}) {
-    const { ifRevision } = checkOptions(options, "ifRevision");
-    return (await this.#cluster.write(key, undefined, { ifRevision })).existed;
+    const { ifRevision, idempotencyKey } = checkOptions(options, "ifRevision", "idempotencyKey");
+    return (await this.#cluster.write(key, undefined, { ifRevision }, { idempotencyKey })).existed;
   }
 
   /**
@@ -130,19 +147,19 @@ export class Client {
     });
   }
 
-  /** @param {Step[]} steps @param {Condition[]} conditions @returns {Promise<Committed>} */
-  async transaction(steps, conditions = []) {
-    return this.#cluster.commit(steps, conditions);
+  /** @param {Step[]} steps @param {Condition[]} conditions @param {WriteOptions} options @returns {Promise<Committed>} */
+  async transaction(steps, conditions = [], options = {}) {
+    return this.#cluster.commit(steps, conditions, checkOptions(options, "idempotencyKey"));
   }
 
   /**
    * Returns the sum, as a bigint if a number would round it. `ttl` applies only if the call creates the key.
-   * @param {string} key @param {number | bigint} amount @param {{ttl?: number}} options
+   * @param {string} key @param {number | bigint} amount @param {WriteOptions & {ttl?: number}} options
    */
   async add(key, amount = 1, options = {}) {
-    const { ttl } = checkOptions(options, "ttl");
+    const { ttl, idempotencyKey } = checkOptions(options, "ttl", "idempotencyKey");
     const step = { add: checkKey(key), value: checkAmount(amount), ttl };
-    const sum = BigInt(String((await this.#cluster.commit([step], [])).results[0]?.value));
+    const sum = BigInt(String((await this.#cluster.commit([step], [], { idempotencyKey })).results[0]?.value));
     return Number.isSafeInteger(Number(sum)) ? Number(sum) : sum;
   }
 
@@ -343,12 +360,47 @@ class Sockets {
   }
 }
 
+/** The key of one write, and the life of its record in the store. */
+class IdempotencyKey {
+  /** @type {{wall: number, steady: number} | undefined} */
+  #firstSent;
+
+  /** @param {string} text @param {number} lifeMs */
+  constructor(text, lifeMs) {
+    this.text = text;
+    this.lifeMs = Math.min(lifeMs, RECORD_MS_MAX);
+    // A member of version 1.2 refuses this parameter, whatever it does with the header.
+    this.path = `/kv?idempotency_ttl=${Math.ceil(this.lifeMs / 1000)}s`;
+  }
+
+  /** Returns true if a further attempt could write again. The steady clock may stop while the machine sleeps. */
+  isExpired() {
+    if (!this.#firstSent) return false;
+    return Math.max(Date.now() - this.#firstSent.wall, now() - this.#firstSent.steady) > this.lifeMs - RECORD_MARGIN_MS;
+  }
+
+  /** Sends a transaction once. @param {string} url @param {string} token @param {AbortSignal} signal @param {string} body */
+  async send(url, token, signal, body) {
+    if (this.isExpired()) throw new Refused(EXPIRED);
+    this.#firstSent ??= { wall: Date.now(), steady: now() };
+    try {
+      return await exchange(url + this.path, token, signal, { method: "POST", body, idempotencyKey: this.text });
+    } catch (error) {
+      if (!IS_BROWSER || !(error instanceof TypeError) || new URL(url).origin === location.origin) throw error;
+      // The preflight of version 1.2 refuses the header, which looks like a broken connection. This request writes nothing.
+      const refusal = await exchange(url + this.path, token, signal, { method: "POST" }).catch((cause) => cause);
+      throw refusal.detail?.startsWith("There is no parameter 'idempotency_ttl'") ? refusal : error;
+    }
+  }
+}
+
 /**
  * @typedef {(url: string, token: string, signal: AbortSignal) => Promise<any>} Attempt
- * @typedef {{method?: string, body?: string, ifRevision?: number, field?: string}} Exchange
+ * @typedef {{method?: string, body?: string, ifRevision?: number, idempotencyKey?: string, field?: string}} Exchange
  * @typedef {object} Rules
  * @property {boolean} [isRead]
- * @property {boolean} [isRepeatable] True for a write that takes effect at most once, however often it is sent.
+ * @property {boolean} [hasKey] True for a write with an idempotency key.
+ * @property {boolean} [isRepeatable] True for a request for a lock, or a release, which is safe to repeat without a key.
  * @property {boolean} [isUrgent] True for a renewal or a release, which passes the queue of other calls.
  * @property {Attempt} [prepare] Runs before each attempt, and writes nothing.
  * @property {number} [timeoutMs]
@@ -360,6 +412,10 @@ class Sockets {
 class Cluster {
   #current = 0;
   #heardAt = -Infinity;
+  /** True if the store has refused the last idempotency key. */
+  #refusesKeys = false;
+  /** The keys of the calls that have ended with an unknown outcome. @type {Map<string, IdempotencyKey>} */
+  #unsettled = new Map();
   #requestQueues = { normal: new Queue(REQUESTS_MAX), urgent: new Queue(REQUESTS_MAX) };
   /** A browser can delay handshakes by seconds, which must not hold up reads and renewals. */
   #socketQueues = { normal: new Queue(REQUESTS_MAX), urgent: new Queue(REQUESTS_MAX) };
@@ -385,23 +441,48 @@ class Cluster {
   }
 
   /**
-   * @param {Step[]} steps @param {Condition[]} conditions @param {{isUrgent?: boolean}} options
+   * @param {Step[]} steps @param {Condition[]} conditions @param {WriteOptions & Rules} options
    * @returns {Promise<Committed>}
    */
-  commit(steps, conditions, { isUrgent } = {}) {
-    const written = steps.filter((step) => !("get" in step)).map(keyOf);
-    const isGuarded = conditions.some((guard) => "revision" in guard && guard.revision && written.includes(guard.key));
+  async commit(steps, conditions, { idempotencyKey, ...rules } = {}) {
     const body = JSON.stringify({ if: conditions.map(encodeItem), do: steps.map(encodeItem) });
-    const rules = { isRead: written.length === 0, isRepeatable: isGuarded, isUrgent };
-    if (!IS_BROWSER || rules.isRead) return this.send("/kv", { method: "POST", body }, rules).catch(rethrowWrite);
+    const request = { method: "POST", body };
+    if (idempotencyKey !== undefined) {
+      const given = this.#unsettled.get(idempotencyKey) ?? new IdempotencyKey(checkIdempotencyKey(idempotencyKey), Infinity);
+      return this.#commitOnce(body, given, rules);
+    }
+    if (steps.every((step) => "get" in step)) return this.send("/kv", request, { ...rules, isRead: true });
+    try {
+      return await this.#commitOnce(body, new IdempotencyKey(randomText(), this.timeoutMs + RECORD_EXTRA_MS), rules);
+    } catch (/** @type {any} */ error) {
+      if (!isKeyUnsupported(error) || !(error instanceof Refused || rules.isRepeatable)) throw error;
+    }
     // If a connection breaks, a browser silently sends an HTTP request again, but never a message.
-    return this.overSocket("/kv?transaction", body, firstMessage, rules).catch(rethrowWrite);
+    return IS_BROWSER ? this.overSocket("/kv?transaction", body, firstMessage, rules) : this.send("/kv", request, rules);
+  }
+
+  /** Repeats a transaction with its key. @param {string} body @param {IdempotencyKey} key @param {Rules} rules */
+  async #commitOnce(body, key, rules) {
+    try {
+      const result = await this.queued((url, token, signal) => key.send(url, token, signal, body), { ...rules, hasKey: true });
+      this.#refusesKeys = false;
+      this.#unsettled.delete(key.text);
+      return result;
+    } catch (error) {
+      if (!(error instanceof RevgateError)) throw error;
+      this.#refusesKeys ||= isKeyUnsupported(error);
+      if (isRecorded(error)) this.#unsettled.delete(key.text);
+      if (error instanceof Refused && !this.#unsettled.has(key.text)) throw error;
+      this.#unsettled.set(key.text, key);
+      if (this.#unsettled.size > UNSETTLED_MAX) this.#unsettled.delete(this.#unsettled.keys().next().value ?? "");
+      throw Object.assign(new OutcomeUnknown(error), { idempotencyKey: key.isExpired() ? undefined : key.text });
+    }
   }
 
   /**
    * Writes a key, or deletes it without a value. It uses a transaction, because proxies repeat PUT and DELETE.
    * @param {string} key @param {Value | undefined} value @param {PutOptions & {lease?: string}} options
-   * @param {{isUrgent?: boolean}} [rules] @returns {Promise<{revision: number, lease?: string, existed: boolean}>}
+   * @param {WriteOptions & Rules} [rules] @returns {Promise<{revision: number, lease?: string, existed: boolean}>}
    */
   async write(key, value, { ifRevision, ttl, lease }, rules) {
     const [step, conditions] = singleWrite(key, value, { ifRevision, ttl, lease });
@@ -450,12 +531,13 @@ class Cluster {
   }
 
   /** Runs attempts until one succeeds or is refused. @param {Attempt} attempt @param {Rules} rules */
-  async run(attempt, { isRead, isRepeatable, prepare, signal, timeoutMs = this.timeoutMs, shareMs } = {}) {
+  async run(attempt, { isRead, hasKey, isRepeatable = hasKey, prepare, signal, timeoutMs = this.timeoutMs, shareMs } = {}) {
     const deadline = now() + timeoutMs;
     // A frozen member gets only a share of the time, so that the others can still respond.
-    let share = shareMs ?? timeoutMs / Math.min(this.urls.length, 3);
+    // Behind one URL, a proxy may select another member for the next attempt of a write.
+    let share = shareMs ?? (hasKey ? Math.min(timeoutMs / 3, ATTEMPT_MS_MAX) : timeoutMs / Math.min(this.urls.length, 3));
     const allowance = () => Math.min(share, deadline - now());
-    let [mayHaveWritten, logins, previous] = [false, 0, /** @type {RevgateError | undefined} */ (undefined)];
+    let [mayHaveWritten, mayBeResent, logins, previous] = [false, false, 0, /** @type {RevgateError | undefined} */ (undefined)];
     for (let failures = 0; ; failures++) {
       signal?.throwIfAborted();
       const index = this.#current;
@@ -467,8 +549,9 @@ class Cluster {
         const token = await within(allowance(), signal, () => login);
         hasToken = true;
         if (prepare) await within(allowance(), signal, (limit) => prepare(url, token, limit));
-        if (!isRead && !IS_BROWSER) {
-          if (now() - this.#heardAt < PROBE_AFTER_MS) await noticeClosedConnections();
+        // While keys are refused, an attempt on a dead member would rule out the write without a key.
+        if (hasKey ? this.#refusesKeys : !isRead && !IS_BROWSER) {
+          if (!IS_BROWSER && now() - this.#heardAt < PROBE_AFTER_MS) await noticeClosedConnections();
           else await within(allowance(), signal, (limit) => probe(url, token, limit));
         }
         isSent = !isRead;
@@ -482,7 +565,10 @@ class Cluster {
         const error = classify(cause, url);
         mayHaveWritten ||= isSent && error instanceof OutcomeUnknown;
         if (error.status === 401 && hasToken && this.tokens.discard(login) && logins++ < 2) continue;
-        const Failure = mayHaveWritten ? OutcomeUnknown : Refused;
+        if (hasKey && isRecorded(error)) throw error;
+        // A browser may have sent the request twice, and shows only the second response.
+        mayBeResent ||= Boolean(IS_BROWSER && hasKey && isSent && isTemporary(error));
+        const Failure = mayHaveWritten || (mayBeResent && !isKeyUnsupported(error)) ? OutcomeUnknown : Refused;
         if (!isTemporary(error)) throw new Failure(error);
         if (index === this.#current) {
           [this.#current, this.#heardAt] = [(index + 1) % this.urls.length, -Infinity];
@@ -490,7 +576,8 @@ class Cluster {
           if (!hasToken) this.tokens.discard(login);
         }
         // All members may be slow, as for a login or a delayed handshake. A timer can fire a little early.
-        if ((!shareMs || prepare) && now() - began > 0.9 * share) share *= 2;
+        const triesOthersFirst = hasKey && isSent && failures + 1 < this.urls.length;
+        if ((!shareMs || prepare) && !triesOthersFirst && now() - began > 0.9 * share) share *= 2;
         if (mayHaveWritten && !isRepeatable) throw new Failure(error);
         // An attempt that the deadline has cut short says less than the one before.
         if (now() < deadline || !previous) previous = error;
@@ -499,16 +586,6 @@ class Cluster {
       }
     }
   }
-}
-
-/**
- * A repetition may conflict with its own first attempt, so its refusal proves nothing.
- * @param {any} error @returns {never}
- */
-function rethrowWrite(error) {
-  if (!(error instanceof OutcomeUnknown && error.code === "changed")) throw error;
-  const detail = "a response was lost, and the key has changed since: the write may have happened";
-  throw new OutcomeUnknown({ code: "interrupted", detail, failed: error.failed });
 }
 
 /** Node.js polls its sockets between two turns of the event loop. */
@@ -531,11 +608,14 @@ async function probe(url, token, signal) {
  * Sends one request, and returns its JSON. A response without `field` does not come from revgate.
  * @param {string} address @param {string} token @param {AbortSignal} signal @param {Exchange} request
  */
-async function exchange(address, token, signal, { method, body, ifRevision, field = "revision" }) {
+async function exchange(address, token, signal, { method, body, ifRevision, idempotencyKey, field = "revision" }) {
   const headers = new Headers(token ? { Authorization: token } : {});
   if (ifRevision !== undefined) headers.set("If-Match", String(ifRevision));
-  // Without "omit", status 401 would open the browser's password dialog. Next.js would answer a POST from its cache.
-  const policy = /** @type {const} */ ({ credentials: "omit", redirect: "manual", cache: "no-store" });
+  if (idempotencyKey) headers.set("Idempotency-Key", JSON.stringify(idempotencyKey));
+  // Next.js would answer a POST from its cache. A browser does not, and "no-store" would cost it a preflight for each write.
+  const cache = IS_BROWSER && method === "POST" ? "default" : "no-store";
+  // Without "omit", status 401 would open the browser's password dialog.
+  const policy = /** @type {const} */ ({ credentials: "omit", redirect: "manual", cache });
   const response = await fetch(address, { method, headers, body, signal, ...policy });
   const text = await response.text();
   if (!response.ok) throw errorOf(response.status, text);
@@ -727,7 +807,7 @@ async function* messages(socket, signal, silenceMs = SILENCE_MS) {
 
 /** @param {Cluster} cluster @param {string} key @param {Value} value @param {number} ttlMs @returns {Promise<Held>} */
 async function hold(cluster, key, value, ttlMs) {
-  const [end, ttl, claim] = [new AbortController(), ttlMs / 1000, newClaim()];
+  const [end, ttl, claim] = [new AbortController(), ttlMs / 1000, randomText()];
   const rules = { shareMs: Math.min(Math.max(ttlMs / 5, 500), cluster.timeoutMs / 3) };
   // No write or renewal may overtake the release.
   const queue = new Queue(1);
@@ -816,7 +896,7 @@ async function holdOverSocket(socket, ttlMs, signal) {
  * @returns {Promise<{key: string, revision: number, ttl: number, sentAt: number}>}
  */
 async function acquire(cluster, name, { holder, ttl, waitMs, signal }) {
-  const [path, deadline] = [pathOf("/lock", { name, ttl, claim: newClaim() }), now() + waitMs];
+  const [path, deadline] = [pathOf("/lock", { name, ttl, claim: randomText() }), now() + waitMs];
   const request = { method: "PUT", body: String(holder) };
   const rules = { signal, isRepeatable: true, timeoutMs: LOCK_REQUEST_MS, shareMs: LOCK_REQUEST_MS };
   let [sentAt, mayHaveKey, hasWaited, isTaken] = [0, false, false, false];
@@ -907,8 +987,8 @@ function keepLock(cluster, { key, revision, ttl, sentAt }) {
   }
 
   /** @type {Client["transaction"]} */
-  const transaction = async (steps, conditions = []) =>
-    cluster.commit(steps, [...conditions, { key, revision }]).catch((error) => {
+  const transaction = async (steps, conditions = [], options = {}) =>
+    cluster.commit(steps, [...conditions, { key, revision }], checkOptions(options, "idempotencyKey")).catch((error) => {
       if (error.failed?.some((/** @type {Entry} */ entry) => entry.key === key)) lose("was deleted or overwritten");
       throw error;
     });
@@ -925,9 +1005,9 @@ function keepLock(cluster, { key, revision, ttl, sentAt }) {
     },
     transaction,
     async put(name, value, options = {}) {
-      const { ifRevision, ttl } = checkOptions(options, "ifRevision", "ttl");
+      const { ifRevision, ttl, idempotencyKey } = checkOptions(options, "ifRevision", "ttl", "idempotencyKey");
       const [step, conditions] = singleWrite(name, checkValue(value), { ifRevision, ttl });
-      return (await transaction([step], conditions)).revision;
+      return (await transaction([step], conditions, { idempotencyKey })).revision;
     },
     async release() {
       end.abort(new Refused({ code: "released", detail: `the lock ${key} was released` }));
@@ -948,8 +1028,8 @@ function renew(cluster, { key, revision }, rules) {
  * @param {Cluster} cluster @param {{key: string, revision: number}} own
  */
 async function deleteOwn(cluster, { key, revision }) {
-  await cluster.commit([{ delete: key }], [{ key, revision }], { isUrgent: true }).catch((error) => {
-    if (!error.failed) throw error;
+  await cluster.commit([{ delete: key }], [{ key, revision }], { isUrgent: true, isRepeatable: true }).catch((error) => {
+    if (error.code !== "changed") throw error;
   });
 }
 
@@ -1059,6 +1139,12 @@ function checkName(subject, name) {
   throw new TypeError(`${subject} must be a well-formed string`);
 }
 
+/** @param {unknown} key */
+function checkIdempotencyKey(key) {
+  if (typeof key === "string" && /^[ -~]{1,255}$/.test(key) && key.trim()) return key;
+  throw new TypeError("idempotencyKey must have 1 to 255 printable ASCII characters, and not only spaces");
+}
+
 /** @param {Value} value */
 function checkValue(value) {
   if (typeof value === "string" || value instanceof Uint8Array) return value;
@@ -1080,8 +1166,6 @@ function milliseconds(name, seconds) {
   throw new TypeError(`${name} must be a positive number of seconds`);
 }
 
-/** @type {(step: Record<string, unknown>) => unknown} */
-const keyOf = (step) => step.put ?? step.add ?? step.delete;
 /** @type {(error: unknown, ...codes: string[]) => boolean} */
 const isRefused = (error, ...codes) => error instanceof Refused && codes.includes(error.code);
 /** @type {(error: {code: string, status: number}) => boolean} */
@@ -1089,9 +1173,14 @@ const isTemporary = ({ code, status }) =>
   ["unreachable", "replaced"].includes(code) || (status >= 500 && status !== 507);
 /** @type {(error: unknown) => boolean} */
 const isDenied = (error) => isRefused(error, "unauthenticated", "forbidden", "bad_request");
+/** The store records these refusals under the key, so they hold for all attempts. @type {(error: unknown) => boolean} */
+const isRecorded = (error) => isRefused(error, "changed", "not_a_number", "not_found");
+/** Version 1.2 has no code for this refusal. @type {(error: Problem) => boolean} */
+const isKeyUnsupported = ({ code, detail }) =>
+  code === "idempotency_unsupported" || (code === "bad_request" && /idempotency_ttl|idempotency-key/.test(detail));
 const now = () => performance.now();
 /** `crypto.randomUUID` is missing on pages without TLS. */
-const newClaim = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
+const randomText = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 /** A longer delay would overflow, and fire at once. @type {(action: () => void, ms: number) => any} */
 const startTimer = (action, ms) => setTimeout(action, Math.min(Math.max(Math.ceil(ms), 0), 2 ** 31 - 1));
 /** Resolves early if the signal aborts. @type {(ms: number, signal?: AbortSignal) => Promise<void>} */

@@ -8,7 +8,7 @@ import { test } from "node:test";
 import { Client } from "../../../clients/javascript/revgate.mjs";
 import * as support from "./support.mjs";
 
-const { ALICE, faults, PATIENT, startMembers, startProxy, until } = support;
+const { ALICE, faults, KEYED, PATIENT, PLAIN, startMembers, startProxy, until } = support;
 const require = createRequire(import.meta.url);
 const SOURCE = readFileSync(`${support.ROOT}/clients/javascript/revgate.mjs`, "utf8");
 
@@ -74,23 +74,71 @@ test("in a browser", async (suite) => {
     assert.equal(await run(`client.add("app/n", 1)`), 1);
   });
 
-  await scenario("applies no write twice, and repeats one that was not sent", async (run, proxy) => {
-    await run(`void (lock = await client.lock("app/lock", { ttl: 600 }))`);
-    const writes = [
-      `client.put("app/n", "1", { ifRevision: 0 })`,
-      `client.put("app/n", "2")`,
-      `client.update("app/n", increment)`,
-      `client.add("app/n", 1)`,
-      `client.transaction([{ add: "app/n", value: 1 }])`,
-      `lock.transaction([{ add: "app/n", value: 1 }])`,
-    ];
+  const writes = [
+    `client.put("app/n", "1", { ifRevision: 0 })`,
+    `client.put("app/n", "2")`,
+    `client.update("app/n", increment)`,
+    `client.add("app/n", 1)`,
+    `client.transaction([{ add: "app/n", value: 1 }])`,
+    `lock.transaction([{ add: "app/n", value: 1 }])`,
+  ];
+
+  await scenario("applies each write once after lost responses, and opens no socket", async (run, proxy) => {
+    await run(`void (crypto.randomUUID = undefined, lock = await client.lock("app/lock", { ttl: 600 }))`);
     for (const [index, write] of writes.entries()) {
-      proxy.inject(/POST \/kv$|transaction/, faults.loseResponse);
+      proxy.inject(KEYED, faults.loseResponse, 3);
+      await run(write);
+      assert.equal((await direct.get("app/n")).version, index + 1);
+    }
+    assert.deepEqual([proxy.count(/SOCKET/), proxy.count(KEYED), new Set(proxy.keys).size], [0, 24, 6]);
+  });
+
+  await scenario("takes no 503 as proof, because the browser may have repeated the request", async (run, proxy) => {
+    await run(`void (hasty = new Client("/", { token: await client.token(), timeout: 3 }))`);
+    proxy.inject(KEYED, faults.loseResponse);
+    proxy.inject(KEYED, faults.unavailable, Infinity);
+    const idempotencyKey = await run(`hasty.add("app/n").catch((error) => error.idempotencyKey)`);
+    assert.equal(idempotencyKey, proxy.keys[0]);
+    proxy.mend();
+    assert.equal(await run(`client.add("app/n", 1, { idempotencyKey: "${idempotencyKey}" })`), 1);
+  });
+
+  await suite.test("a page of another origin writes with one request, and once after a lost response", async (context) => {
+    const proxy = await startProxy(context, url);
+    const run = await open(context, url, proxy.url, { token: await direct.token() });
+    await run(`(async () => { for (let n = 0; n < 20; n++) await client.add("cross/n"); })()`);
+    assert.deepEqual([proxy.count(KEYED), proxy.count(/^(GET|SOCKET)/)], [20, 0]);
+    assert.ok(proxy.count(/OPTIONS/) < 10, "the browser caches the preflight");
+    proxy.inject(KEYED, faults.loseResponse, 2);
+    assert.equal(await run(`client.add("cross/n")`), 21);
+    proxy.inject(KEYED, ({ response }) => response.writeHead(502).end());
+    assert.equal(await run(`client.add("cross/n")`), 22);
+    assert.equal(proxy.count(/SOCKET/), 0);
+  });
+
+  await suite.test("a page of another origin writes to a member whose preflight refuses the header", async (context) => {
+    const proxy = await startProxy(context, url);
+    const headers = { "Access-Control-Allow-Origin": url, "Access-Control-Allow-Headers": "authorization" };
+    const detail = "There is no parameter 'idempotency_ttl' here: this request has no parameters.";
+    proxy.inject(/OPTIONS/, faults.respond(204, "", headers), Infinity);
+    proxy.inject(KEYED, faults.respond(400, JSON.stringify({ status: 400, code: "bad_request", detail }), headers), Infinity);
+    const run = await open(context, url, proxy.url, { token: await direct.token() });
+    assert.equal(await run(`client.add("old/n")`), 1);
+    assert.deepEqual([proxy.keys, proxy.count(/SOCKET/)], [[], 1]);
+  });
+
+  await scenario("where keys are refused, applies no write twice, and repeats one that was not sent", async (run, proxy) => {
+    await run(`void (lock = await client.lock("app/lock", { ttl: 600 }))`);
+    proxy.inject(KEYED, faults.unavailable);
+    proxy.inject(KEYED, faults.unsupported, Infinity);
+    for (const [index, write] of writes.entries()) {
+      proxy.inject(/transaction/, faults.loseResponse);
       assert.match(await run(`outcome(${write})`), /^OutcomeUnknown/);
       assert.equal((await direct.get("app/n")).version, index + 1);
     }
     proxy.inject(/transaction/, faults.loseRequest);
     assert.equal(await run(`client.add("app/n", 1)`), 7);
+    assert.equal(proxy.count(PLAIN), 0);
   });
 
   await scenario("follows and holds more keys than a host has connections", async (run) => {
@@ -187,9 +235,10 @@ test("in a browser", async (suite) => {
   });
 
   await scenario("opens no further socket while a proxy has no member", async (run, proxy) => {
+    proxy.inject(KEYED, faults.unsupported, Infinity);
     await run(`client.put("app/k", "1")`);
     proxy.inject(/SOCKET/, faults.loseRequest, Infinity);
-    proxy.inject(/GET/, faults.respond(502, ""), Infinity);
+    proxy.inject(/GET .*meta/, faults.respond(502, ""), Infinity);
     await run(`void (written = client.put("app/k", "2"))`);
     await until(() => proxy.count(/^GET .*meta/) >= 5);
     const sockets = proxy.count(/SOCKET/);

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client, mirror, OutcomeUnknown, Refused, RevgateError } from "../../../clients/javascript/revgate.mjs";
-import { call, faults, freeUrl, PATIENT, startMembers, startProxy, until } from "./support.mjs";
+import { call, faults, freeUrl, KEYED, PATIENT, startMembers, startProxy, until } from "./support.mjs";
 
 const refused = (code) => ({ name: "Refused", code });
 const UNKNOWN = { name: "OutcomeUnknown" };
@@ -20,12 +20,12 @@ test("one member", async (suite) => {
 
   await scenario("queues concurrent calls, and lets renewals pass", async (client, proxy) => {
     const [lock, held] = [await client.lock("a/lock", { ttl: 3 }), []];
-    proxy.inject(/POST \/kv$/, ({ pass }) => held.push(pass), 16);
+    proxy.inject(KEYED, ({ pass }) => held.push(pass), 16);
     const sums = Promise.all(Array.from({ length: 500 }, () => client.add("a/n")));
     await until(() => held.length === 16);
     const renewals = proxy.count(/renew/);
     await until(() => proxy.count(/renew/) > renewals);
-    assert.equal(proxy.count(/POST \/kv$/), 16);
+    assert.equal(proxy.count(KEYED), 16);
     for (const pass of held) pass();
     assert.equal(Math.max(...(await sums)), 500);
     await lock.release();
@@ -73,6 +73,9 @@ test("one member", async (suite) => {
       () => client.put("a/k", undefined),
       () => client.put("a/k", "v", 0),
       () => client.delete("a/k", 1),
+      ...["", " ", "k".repeat(256), "a\nb", "ü", 7, null].map((idempotencyKey) => () => client.add("a/k", 1, { idempotencyKey })),
+      () => client.transaction([{ delete: "a/k" }], [], { idempotencykey: "k" }),
+      () => client.update("a/k", increment, { idempotencyKey: "k" }),
       () => client.delete("a/"),
       () => client.delete(""),
       () => client.transaction([{ add: "a/k", value: 2 ** 60 }]),
@@ -179,50 +182,6 @@ test("one member", async (suite) => {
     await assert.rejects(client.get("a/k"), { ...refused("unexpected"), status: 404 });
   });
 
-  await scenario("repeats a write after revgate's 503, but not after that of a proxy", async (client, proxy) => {
-    proxy.inject(/POST/, faults.unavailable, 2);
-    assert.equal(await client.add("a/n", 1), 1);
-    const timeout = faults.respond(504, JSON.stringify({ status: 504, code: "timeout", detail: "late" }));
-    for (const fault of [faults.respond(503), faults.respond(200, "{}"), timeout, faults.loseRequest]) {
-      proxy.inject(/POST/, fault);
-      await assert.rejects(client.add("a/n", 1), UNKNOWN);
-    }
-    assert.equal(proxy.count(/POST/), 7);
-  });
-
-  await scenario("applies no write twice after a lost response", async (client, proxy) => {
-    const writes = [
-      () => client.update("a/n", increment),
-      () => client.update("a/n", increment),
-      () => client.add("a/n", 1),
-      () => client.put("a/n", "9"),
-      () => client.transaction([{ add: "a/n", value: 1 }], [{ key: "a/guard", revision: guard }]),
-    ];
-    const guard = await direct.put("a/guard", "");
-    for (const [index, write] of writes.entries()) {
-      proxy.inject(/POST/, faults.loseResponse);
-      await assert.rejects(write, UNKNOWN);
-      assert.equal((await direct.get("a/n")).version, index + 1);
-    }
-    await client.delete("a/n");
-    assert.equal(proxy.count(/PUT|DELETE/), 0, "nginx would repeat these methods");
-  });
-
-  await scenario("repeats a lost write only if its own key guards it", async (client, proxy) => {
-    proxy.inject(/POST/, faults.loseRequest);
-    await assert.rejects(client.put("a/k", "v", { ifRevision: 0 }), UNKNOWN);
-    let revision = await direct.put("a/k", "v");
-    proxy.inject(/POST/, faults.loseRequest);
-    revision = await client.put("a/k", "w", { ifRevision: revision });
-    proxy.inject(/POST/, faults.loseResponse);
-    await assert.rejects(client.put("a/k", "w", { ifRevision: revision }), { ...UNKNOWN, code: "interrupted" });
-    ({ revision } = await direct.get("a/k"));
-    proxy.inject(/POST/, faults.loseRequest);
-    ({ revision } = await client.transaction([{ put: "a/k", value: "x" }], [{ key: "a/k", revision }]));
-    proxy.inject(/POST/, faults.loseRequest);
-    assert.equal(await client.delete("a/k", { ifRevision: revision }), true);
-  });
-
   await scenario("writes after a kept-alive connection was closed", async (client, proxy) => {
     for (let sum = 1; sum <= 10; sum++) {
       assert.equal(await client.add("a/n", 1), sum);
@@ -234,7 +193,7 @@ test("one member", async (suite) => {
     proxy.inject(/./, faults.hang, Infinity);
     const client = new Client(`${freeUrl()}, ${proxy.url}/,${url}`, { timeout: 6 });
     assert.equal(await client.add("a/n", 1), 1);
-    assert.equal(proxy.count(/POST/), 0);
+    assert.equal(proxy.count(/./), 1);
   });
 
   await scenario("tells an unreachable store from a write that hangs", async (_, proxy) => {
@@ -243,8 +202,7 @@ test("one member", async (suite) => {
       await assert.rejects(dead[method]("k"), { ...refused("unreachable"), status: 0 });
     }
     assert.match((await dead.mirror("a/").next()).value.stale, /ECONNREFUSED/);
-    proxy.inject(/GET/, faults.respond(200, '{"revision":1}'), Infinity);
-    proxy.inject(/POST/, faults.hang);
+    proxy.inject(/POST/, faults.hang, Infinity);
     await assert.rejects(new Client(proxy.url, { timeout: 2 }).put("a/k", "v"), UNKNOWN);
   });
 

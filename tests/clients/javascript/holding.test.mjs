@@ -5,9 +5,9 @@ import { getEventListeners } from "node:events";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Client } from "../../../clients/javascript/revgate.mjs";
-import { call, faults, PATIENT, ROOT, startMembers, startProxy, until } from "./support.mjs";
+import { call, faults, KEYED, PATIENT, ROOT, startMembers, startProxy, until } from "./support.mjs";
 
-const [RENEWAL, WRITE] = [/renew/, /POST \/kv$/];
+const RENEWAL = /renew/;
 
 test("held keys and locks", { concurrency: true }, async (suite) => {
   const [{ url }] = await startMembers(suite);
@@ -61,9 +61,9 @@ test("held keys and locks", { concurrency: true }, async (suite) => {
     assert.equal(await valueIn(key), "own");
   });
 
-  scenario("a held key recovers from a write whose response was lost", async ({ client, proxy, key }) => {
+  scenario("a held key recovers from a write whose outcome is unknown", async ({ client, proxy, key }) => {
     const held = await client.hold(key, "one", { ttl: 2 });
-    proxy.inject(WRITE, faults.loseResponse);
+    for (const fault of [faults.loseResponse, faults.problem(507, "no_space")]) proxy.inject(KEYED, fault);
     await assert.rejects(held.set("two"), { name: "OutcomeUnknown" });
     await until(async () => (await valueIn(key)) === "one");
     await held.release();
@@ -73,7 +73,7 @@ test("held keys and locks", { concurrency: true }, async (suite) => {
   scenario("a release waits for a rewrite that is under way", async ({ client, proxy, key }) => {
     const held = await client.hold(key, "one", { ttl: 3 });
     let released;
-    proxy.inject(WRITE, ({ pass }) => {
+    proxy.inject(KEYED, ({ pass }) => {
       released = held.release();
       return pass();
     });

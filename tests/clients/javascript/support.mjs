@@ -89,14 +89,19 @@ export const faults = {
   hang: () => {},
   respond: (status, body, headers) => (exchange) => exchange.response.writeHead(status, headers).end(body),
 };
-faults.unavailable = faults.respond(503, JSON.stringify({ status: 503, code: "unavailable", detail: "no leader" }));
+faults.problem = (status, code, detail = code) => faults.respond(status, JSON.stringify({ status, code, detail }));
+faults.unavailable = faults.problem(503, "unavailable", "no leader");
+faults.unsupported = faults.problem(400, "idempotency_unsupported");
+
+/** A write with an idempotency key, and a transaction without one. */
+export const [KEYED, PLAIN] = [/^POST \/kv\?idempotency_ttl=/, /^POST \/kv$/];
 
 /**
  * Starts a proxy. `inject` applies a fault to the next requests whose method and URL match a pattern. A WebSocket has
  * the method SOCKET, and can lose its request or its response, or wait for the action in `before`.
  */
 export async function startProxy(context, target) {
-  const [seen, rules] = [[], []];
+  const [seen, rules, keys] = [[], [], []];
   const takeFault = (line) => {
     const rule = rules.find(({ pattern, times }) => times > 0 && pattern.test(line));
     if (rule) rule.times--;
@@ -105,6 +110,7 @@ export async function startProxy(context, target) {
   const server = createServer(async (incoming, response) => {
     const { method, url, headers } = incoming;
     seen.push(`${method} ${url}`);
+    if (headers["idempotency-key"]) keys.push(JSON.parse(headers["idempotency-key"]));
     const forward = () =>
       new Promise((resolve) => {
         const outgoing = request(target + url, { method, headers, agent: false }, resolve);
@@ -147,6 +153,8 @@ export async function startProxy(context, target) {
   return {
     url: `http://127.0.0.1:${server.address().port}`,
     server,
+    /** The idempotency key of each request that had one. */
+    keys,
     cut,
     inject: (pattern, fault, times = 1) => rules.push({ pattern, fault, times }),
     dropReports: () => {

@@ -11,15 +11,17 @@ new Client("http://localhost:2379", { token });
 const entries: Entry[] = (await client.list("")).entries;
 const sum: number | bigint = await client.add("n", 1);
 const { results } = await client.transaction([{ get: "a" }, { add: "n", value: 1 }], [{ key: "a", exists: true }]);
+await client.transaction([{ delete: "a" }], [], { idempotencyKey: "order-1" });
 const held: Held = await client.hold("a", "value");
 const lock: Lock = await client.lock("a", { wait: 0, signal: held.signal });
 const states: AsyncIterable<State>[] = [client.mirror("a/", { signal: lock.signal }), mirror("/", "a/")];
-console.log(existed, updated, entries, sum, results[0]?.value, states);
+console.log(existed, updated, entries, sum, results[0]?.value, results[0]?.omitted, states);
 
 try {
   await lock.put("a", "value");
 } catch (error) {
   if (error instanceof Refused || error instanceof OutcomeUnknown) console.log(error.code.length, error.status + 1);
+  if (error instanceof OutcomeUnknown) await lock.put("a", "value", { idempotencyKey: error.idempotencyKey });
 }
 
 // @ts-expect-error A value is text or bytes.
