@@ -110,6 +110,15 @@ pub(crate) enum ApiError {
     /// A later request owns the lease of this one.
     #[error("A later request with the same claim has replaced this one.")]
     Replaced,
+    #[error("This Idempotency-Key belongs to another request. Use a new key for each write.")]
+    IdempotencyMismatch,
+    #[error("The table of idempotency keys is full, so this attempt was not executed. Repeat it with the same key.")]
+    IdempotencyTableFull,
+    /// The text names the reason.
+    #[error("Idempotency-Key is not supported {0}. Nothing was written.")]
+    IdempotencyUnsupported(String),
+    #[error("This attempt was delayed beyond the life of its Idempotency-Key, so it was not executed.")]
+    RequestExpired,
     /// The command was applied, but its response was dropped because too many large responses are waiting for their
     /// clients.
     #[error(
@@ -375,6 +384,7 @@ impl ApiError {
             | ApiError::NotANumber(_)
             | ApiError::Overflow(_)
             | ApiError::Replaced
+            | ApiError::IdempotencyMismatch
             | ApiError::MemberUrlsInvalid
             | ApiError::DowngradeVersionFormat
             | ApiError::DowngradeVersionInvalid
@@ -395,6 +405,7 @@ impl ApiError {
             | ApiError::NoSpace
             | ApiError::QuotaExceeded(_)
             | ApiError::RateExceeded(_)
+            | ApiError::IdempotencyTableFull
             | ApiError::BackendBusy
             | ApiError::DefragmentFailed(_)
             // Clients back off after this code (HTTP 429), but give up or fail over after Unknown, which etcd returns.
@@ -415,6 +426,7 @@ impl ApiError {
             | ApiError::LearnerNotReady
             | ApiError::MemberRemoved
             | ApiError::MembershipRefused(_)
+            | ApiError::IdempotencyUnsupported(_)
             | ApiError::BadLeaderTransferee
             | ApiError::DowngradeInProgress
             | ApiError::NotEnoughStartedMembers
@@ -443,6 +455,7 @@ impl ApiError {
             // A full disk is temporary, and other members may have space: clients should retry, possibly elsewhere.
             | ApiError::DiskFull(_)
             | ApiError::AnswerDropped { .. }
+            | ApiError::RequestExpired
             | ApiError::NoIssuerKeys
             | ApiError::TokenEnded
             | ApiError::UnhealthyCluster

@@ -166,6 +166,8 @@ metrics! {
     lease_granted: IntCounter = counter("etcd_debugging_lease_granted_total", "Granted leases.");
     lease_revoked: IntCounter = counter("etcd_debugging_lease_revoked_total", "Revoked leases.");
     lease_emptied: IntCounter = counter("revgate_lease_emptied_total", "Leases that have ended with their last key.");
+    idempotent_replays: IntCounter =
+        counter("revgate_idempotent_replays_total", "Repeated writes that got the result of their idempotency key.");
     lease_renewed: IntCounter = counter("etcd_debugging_lease_renewed_total", "Renewals of leases.");
     lease_ttl: Histogram =
         histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases, in seconds.", (1.0, 24));

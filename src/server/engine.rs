@@ -420,7 +420,7 @@ pub(super) fn open_files(
         config.oidc.as_ref().map(|oidc| OidcTokens::new(clock.clone(), oidc.audience.clone(), oidc.issuers().len()));
     let index_path = index_path(&data_dir);
     let index = index_file(&**disk, &index_path, &members);
-    let StoredState { store, lessor, alarms, auth } = StoredState::load(
+    let StoredState { store, lessor, idempotency, alarms, auth } = StoredState::load(
         (db, Some(&index)),
         lessor,
         AuthStore::new(tokens).with_oidc(oidc),
@@ -437,7 +437,7 @@ pub(super) fn open_files(
     }
     let hub = Hub::start(store.clone(), hub_options(config), clock, metrics);
 
-    Ok((data_dir, ReplicatedState { store, lessor, members, alarms, auth, hub }))
+    Ok((data_dir, ReplicatedState { store, lessor, idempotency, members, alarms, auth, hub }))
 }
 
 /// Commits the applied entries before clients can write. A later start, also of an earlier release, then sees in the

@@ -5,11 +5,12 @@
 use std::sync::Arc;
 
 use crate::{
-    base::metrics::Metrics,
+    base::{metrics::Metrics, sync::Mutex},
     store::{
         apply::Alarms,
         auth::AuthStore,
         bolt::Db,
+        idempotency::IdempotencyTable,
         lease::{Lessor, StoredLeases},
         mvcc::{IndexFile, Store, StoreOptions, buckets},
     },
@@ -21,6 +22,7 @@ use super::error::MemberError;
 pub(super) struct StoredState {
     pub(super) store: Store,
     pub(super) lessor: Arc<Lessor>,
+    pub(super) idempotency: Arc<Mutex<IdempotencyTable>>,
     pub(super) alarms: Arc<Alarms>,
     pub(super) auth: Arc<AuthStore>,
 }
@@ -37,12 +39,14 @@ impl StoredState {
         let (store, restored) = Store::open(db, index, options, metrics)?;
         let damaged = |bucket: &'static [u8]| move |what| MemberError::damaged_bucket(bucket, what);
         let pairs = |bucket| store.bucket_pairs(bucket);
-        let leases = StoredLeases::read(|visit| store.visit_pairs(buckets::LEASE, visit))?;
+        let leases = StoredLeases::read(|bucket, visit| store.visit_pairs(bucket, visit))?;
         lessor.replace(leases.map_err(damaged(buckets::LEASE))?, || restored.lease_attachments);
+        let idempotency = IdempotencyTable::read(|bucket, visit| store.visit_pairs(bucket, visit))?;
+        let idempotency = Arc::new(Mutex::new(idempotency.map_err(damaged(buckets::IDEMPOTENCY))?));
         let alarms = Alarms::new();
         alarms.restore(&pairs(buckets::ALARM)?).map_err(damaged(buckets::ALARM))?;
         auth.restore(&pairs(buckets::AUTH)?, &pairs(buckets::AUTH_USERS)?, &pairs(buckets::AUTH_ROLES)?)
             .map_err(damaged(buckets::AUTH))?;
-        Ok(StoredState { store, lessor: Arc::new(lessor), alarms: Arc::new(alarms), auth: Arc::new(auth) })
+        Ok(StoredState { store, lessor: Arc::new(lessor), idempotency, alarms: Arc::new(alarms), auth: Arc::new(auth) })
     }
 }

@@ -41,6 +41,7 @@ pub(crate) use self::{
         conditions::{Condition, Conditions, Unmet},
         denial::Access,
         held_key::HeldKey,
+        idempotent::IdempotencyKey,
         simple_txn,
         single_key::KeyRead,
         write_types::{Add, Lifetime, Outcome, Put, Refusal, Txn, Write, WriteResult},
@@ -205,6 +206,7 @@ impl BackgroundTasks {
         tasks.spawn(core.clone().compare_clocks().boxed());
         tasks.spawn(expiry::revoke_expired(core.clone()).boxed());
         tasks.spawn(expiry::follow_leadership(core.clone()).boxed());
+        tasks.spawn(expiry::record_cluster_time(core.clone()).boxed());
         tasks.spawn(membership_tasks::run(services.cluster.membership.clone(), config.election_timeout).boxed());
         tasks.spawn(nospace_alarm::maintain(core.clone()).boxed());
         tasks.spawn(pipeline::update_ages(core.clone()).boxed());

@@ -4,6 +4,7 @@ pub(crate) mod apply;
 pub(crate) mod auth;
 pub(crate) mod bolt;
 pub(crate) mod disk;
+pub(crate) mod idempotency;
 pub(crate) mod lease;
 pub(crate) mod limits;
 pub(crate) mod members;

@@ -36,6 +36,7 @@ check "an intact majority serves" simulate an_intact_majority_serves "$(short_or
 check "late volumes need no help" simulate late_volumes_need_no_help "$(short_or_long 1..12 1..10000)"
 check "a copy keeps to one history" simulate keys_and_users_belong_to_one "$(short_or_long 1..30 1..10000)"
 check "small disks keep the way out open" simulate small_disks_keep "$(short_or_long 1..8 1..400)"
+check "the ledger is exact" simulate the_ledger_is_exact "$(short_or_long 1..4 1..500)"
 check "all features work together" simulate all_features_work_together "$(short_or_long 1..8 1..1000)"
 if [ -z "${REVGATE_SEEDS:-}" ]; then
     check "a seed repeats a run" simulate a_seed_repeats_a_run "$(short_or_long 1..4 1..200)"

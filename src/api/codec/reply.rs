@@ -174,6 +174,30 @@ pub(crate) mod tests {
             (ApiError::RequestTooLarge, 3, 400, "etcdserver: request is too large"),
             (ApiError::LimitExceeded("x".into()), 3, 400, "etcdserver: request exceeds a limit: x"),
             (
+                ApiError::IdempotencyMismatch,
+                3,
+                400,
+                "This Idempotency-Key belongs to another request. Use a new key for each write.",
+            ),
+            (
+                ApiError::IdempotencyTableFull,
+                8,
+                429,
+                "The table of idempotency keys is full, so this attempt was not executed. Repeat it with the same key.",
+            ),
+            (
+                ApiError::IdempotencyUnsupported("here".into()),
+                9,
+                400,
+                "Idempotency-Key is not supported here. Nothing was written.",
+            ),
+            (
+                ApiError::RequestExpired,
+                14,
+                503,
+                "This attempt was delayed beyond the life of its Idempotency-Key, so it was not executed.",
+            ),
+            (
                 ApiError::AnswerDropped { revision: 7 },
                 14,
                 503,

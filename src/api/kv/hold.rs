@@ -84,6 +84,7 @@ pub(super) async fn open(mut context: Context<'_>) -> Result<Box<Hold>, Failure>
         context.headers(),
         "To write only a missing key, add 'if_missing'. To keep a key, hold a lock.",
     )?;
+    writes::refuse_idempotency_key(context.headers())?;
     if let Some((name, advice)) = writes::unsupported_header(&Method::PUT, context.headers()) {
         return Err(problem::unsupported_header(name, advice));
     }

@@ -16,6 +16,7 @@ mod forbidden;
 mod formats;
 mod history;
 mod hold;
+mod idempotency;
 mod initial;
 mod lock;
 mod page;
@@ -152,6 +153,8 @@ async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response,
         call.request_has_no_body()?;
     } else if let Some((name, advice)) = writes::unsupported_header(&head.method, &head.headers) {
         return Err(problem::unsupported_header(name, advice));
+    } else if !is_below(head.uri.path(), "/kv") {
+        writes::refuse_idempotency_key(&head.headers)?;
     }
     let connection = Arc::clone(&call.connection);
     let mut context = Context { call, api: connection.api(), head, parameters, resolved_revision: None };

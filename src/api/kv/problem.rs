@@ -137,6 +137,8 @@ pub(super) fn of_service(error: &ApiError, advice: Option<String>, api: &Api, ki
         }
         (ApiError::NotANumber(_) | ApiError::Overflow(_), _) => (StatusCode::CONFLICT, "not_a_number"),
         (ApiError::Replaced, _) => (StatusCode::CONFLICT, "replaced"),
+        (ApiError::IdempotencyMismatch, _) => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_mismatch"),
+        (ApiError::IdempotencyUnsupported(_), _) => (StatusCode::BAD_REQUEST, "idempotency_unsupported"),
         (ApiError::Compacted | ApiError::PageExpired { .. }, _) => (StatusCode::GONE, "compacted"),
         (
             ApiError::RequestTooLarge

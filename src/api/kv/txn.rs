@@ -1,7 +1,7 @@
 //! `POST /kv`: several steps in one transaction, under conditions.
 //!
-//! A WebSocket can carry one such transaction. If a reused connection breaks, Chromium silently sends an HTTP request
-//! again, but never a message of a socket.
+//! A WebSocket can carry one such transaction, for a page that cannot use an idempotency key. If a reused connection
+//! breaks, Chromium silently sends an HTTP request again, but never a message of a socket.
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::{
     conditions,
     context::Context,
+    idempotency,
     problem::{self, Failure, bad_request, unavailable},
     write_result,
 };
@@ -22,14 +23,15 @@ use crate::{
     },
     base::error::ApiError,
     service::{
-        Txn, Write, WriteResult,
+        IdempotencyKey, Txn, Write, WriteResult,
         simple_txn::{self, TxnError},
     },
 };
 
 pub(super) async fn execute(mut context: Context<'_>, body: Body) -> Result<Response, Failure> {
+    let key = idempotency::take(&mut context)?;
     check(&context)?;
-    let result = run(&mut context, body).await?;
+    let result = run(&mut context, body, key).await?;
     write_result::respond(context, result)
 }
 
@@ -39,6 +41,7 @@ pub(super) fn admit_socket(context: &mut Context<'_>) -> Result<(), Failure> {
         return Err(bad_request("A transaction names its keys in its steps: open /kv?transaction."));
     }
     check(context)?;
+    writes::refuse_idempotency_key(context.headers())?;
     if let Some((name, advice)) = writes::unsupported_header(&Method::POST, context.headers()) {
         return Err(problem::unsupported_header(name, advice));
     }
@@ -54,7 +57,7 @@ pub(super) async fn execute_message(mut context: Context<'_>, client: &mut Clien
         Ok(message) => message?,
     };
     context.call.restart();
-    let result = within(context.call.deadline(), async { Ok(run(&mut context, message.into()).await) }).await??;
+    let result = within(context.call.deadline(), async { Ok(run(&mut context, message.into(), None).await) }).await??;
     Ok(context.call.hold(write_result::text(result)?).await?)
 }
 
@@ -63,7 +66,7 @@ fn check(context: &Context<'_>) -> Result<(), Failure> {
     conditions::refuse(context.headers(), "Put the conditions of a transaction into its field 'if'.")
 }
 
-async fn run(context: &mut Context<'_>, body: Body) -> Result<WriteResult, Failure> {
+async fn run(context: &mut Context<'_>, body: Body, key: Option<IdempotencyKey>) -> Result<WriteResult, Failure> {
     let body = context.read_body(body).await?;
     let api = context.api;
     let parse = || simple_txn::parse(&body, api.limits.items_max, |id| api.services.lease.resolve(id));
@@ -72,7 +75,7 @@ async fn run(context: &mut Context<'_>, body: Body) -> Result<WriteResult, Failu
         Err(TxnError::TooManyItems) => return Err(ApiError::TooManyOps.into()),
         Err(TxnError::Invalid(reason)) => return Err(bad_request(format!("The body is not a transaction: {reason}."))),
     };
-    match context.call.write(Write::Txn(Box::new(Txn { request, extension }))).await {
+    match context.call.write(Write::Txn(Box::new(Txn { request, extension })), key).await {
         // Parses the body again, so that a permitted request needs no copy of its steps.
         Err(ApiError::PermissionDenied) if let Ok((request, _)) = parse() => {
             Err(api.services.kv.explain_txn_denial(&context.call.caller, request).into())

@@ -28,6 +28,7 @@ pub(crate) fn results(response: &TxnResponse, forms: &[ResultForm], extension: &
 /// the lease that a put has created.
 fn write_result(out: &mut Vec<u8>, op: &ResponseOp, form: ResultForm, extension: &Extension) {
     match &op.response {
+        _ if matches!(form, ResultForm::Omitted) => out.extend_from_slice(br#"{"omitted":true}"#),
         Some(OpResponse::ResponseRange(range)) if matches!(form, ResultForm::Folder) => {
             let mut object = Object::begin(out);
             let mut keys = Array::begin(object.name("keys"));

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::{
     conditions,
     context::Context,
+    idempotency,
     problem::{Failure, bad_request},
     target::Target,
     write_result::respond,
@@ -14,10 +15,11 @@ use crate::service::{Add, Lifetime, Put, Write};
 
 /// Sets the value of a key to the request body.
 pub(super) async fn put(mut context: Context<'_>, key: Bytes, body: Body) -> Result<Response, Failure> {
+    let idempotency_key = idempotency::take(&mut context)?;
     let lifetime = lifetime(&mut context)?;
     let conditions = conditions::for_write(context.headers())?;
     let value = context.read_body(body).await?;
-    let result = context.call.write(Write::Put(Put { key, value, lifetime, conditions })).await?;
+    let result = context.call.write(Write::Put(Put { key, value, lifetime, conditions }), idempotency_key).await?;
     respond(context, result)
 }
 
@@ -40,18 +42,20 @@ fn lifetime(context: &mut Context<'_>) -> Result<Lifetime, Failure> {
 
 /// Deletes a key. A missing key is an error only if `If-Match` requires the key.
 pub(super) async fn delete(mut context: Context<'_>, key: Bytes, body: Body) -> Result<Response, Failure> {
+    let idempotency_key = idempotency::take(&mut context)?;
     if context.parameters.contains("recursive") {
         return Err(bad_request("?recursive deletes a folder, whose name ends with a slash: /kv/FOLDER/?recursive"));
     }
     context.parameters.finish()?;
     let conditions = conditions::for_write(context.headers())?;
     context.refuse_body(body).await?;
-    let result = context.call.write(Write::Delete { key, conditions }).await?;
+    let result = context.call.write(Write::Delete { key, conditions }, idempotency_key).await?;
     respond(context, result)
 }
 
 /// Deletes all keys of a folder.
 pub(super) async fn delete_folder(mut context: Context<'_>, prefix: Bytes, body: Body) -> Result<Response, Failure> {
+    let idempotency_key = idempotency::take(&mut context)?;
     let is_recursive = context.parameters.switch("recursive", false)?;
     context.parameters.finish()?;
     if prefix.is_empty() {
@@ -63,12 +67,13 @@ pub(super) async fn delete_folder(mut context: Context<'_>, prefix: Bytes, body:
     conditions::refuse(context.headers(), "A folder has no revision. For conditions on keys, use POST /kv.")?;
     context.refuse_body(body).await?;
     let (key, range_end) = Target::Folder(prefix).range();
-    let result = context.call.write(Write::DeleteRange { key, range_end }).await?;
+    let result = context.call.write(Write::DeleteRange { key, range_end }, idempotency_key).await?;
     respond(context, result)
 }
 
 /// Renews the TTL of a key, or adds to its number.
 pub(super) async fn post(mut context: Context<'_>, key: Bytes, body: Body) -> Result<Response, Failure> {
+    let idempotency_key = idempotency::take(&mut context)?;
     let is_renewal = context.parameters.switch("renew", false)?;
     let amount = context.parameters.number("add", i64::MIN)?;
     let ttl_secs = if amount.is_some() { context.parameters.ttl()? } else { None };
@@ -82,6 +87,6 @@ pub(super) async fn post(mut context: Context<'_>, key: Bytes, body: Body) -> Re
         None => Write::Renew { key, conditions },
         Some(amount) => Write::Add(Add { key, amount, ttl_secs, conditions }),
     };
-    let result = context.call.write(write).await?;
+    let result = context.call.write(write, idempotency_key).await?;
     respond(context, result)
 }

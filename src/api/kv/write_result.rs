@@ -54,7 +54,7 @@ pub(super) fn respond(context: Context<'_>, result: WriteResult) -> Result<Respo
 }
 
 /// Returns the result of a write as text, without a line break.
-pub(super) fn text(WriteResult { revision, outcome }: WriteResult) -> Result<Vec<u8>, Failure> {
+pub(super) fn text(WriteResult { revision, outcome, .. }: WriteResult) -> Result<Vec<u8>, Failure> {
     match outcome {
         Outcome::Put { granted, .. } => {
             let (lease, ttl) = granted.map(|lease| (lease.id.to_string(), lease.ttl_secs)).unzip();
@@ -74,6 +74,7 @@ fn failure(refusal: Refusal, revision: i64) -> Failure {
         Refusal::TxnUnmet { conditions, found } => conditions_failed(txn_result::failed_entries(&conditions, &found)),
         Refusal::Missing(key) => with_renewal_advice(not_found(&key).read_at(revision)),
         Refusal::Expired(key) => not_found(&key).read_at(revision),
+        Refusal::Failed(error) => error.into(),
         Refusal::WithoutTtl(key) => {
             bad_request(format!("'{}' has no TTL. To set one, write the key with ?ttl=30", key.escape_ascii()))
         }

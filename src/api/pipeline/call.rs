@@ -10,7 +10,10 @@ use axum::{body::Body, extract::Request, http::request::Parts, response::Respons
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body::Body as _;
-use hyper::{HeaderMap, StatusCode, Version, header::EXPECT};
+use hyper::{
+    HeaderMap, StatusCode, Version,
+    header::{EXPECT, HeaderName, HeaderValue},
+};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -37,12 +40,17 @@ use crate::{
         error::ApiError,
         metrics::{Stage, StageTimes},
     },
-    service::{Caller, Count, UnaryResponse, Write, WriteResult},
-    store::{apply::Reservation, limits::LimitKind},
+    service::{Caller, Count, IdempotencyKey, UnaryResponse, Write, WriteResult},
+    store::{
+        apply::Reservation,
+        limits::{IDEMPOTENCY_LIMIT, LimitKind},
+    },
 };
 
 /// Prefix of the routes of gRPC's health probes.
 const PROBE_ROUTES: &str = "/grpc.health.";
+
+const REPLAYED_HEADER: HeaderName = HeaderName::from_static("idempotent-replayed");
 
 /// Maximum number of headers of a call. Many small ones take much more memory than their size.
 const HEADERS_MAX: usize = 256;
@@ -73,6 +81,8 @@ pub(crate) struct Call {
     guard: Option<TaskTrackerToken>,
     pub(super) admission: Admission,
     write: Option<AppliedWrite>,
+    /// True if the result is that of an earlier request with the same idempotency key.
+    is_replayed: bool,
 }
 
 /// The last write of a call.
@@ -114,6 +124,9 @@ pub(crate) fn serve(
         };
         if let Some(error @ ApiError::TooManyRequests) = &error {
             add_advice(response.headers_mut(), call.advice(error));
+        }
+        if call.is_replayed && error.as_ref().is_none_or(ApiError::is_refusal) {
+            response.headers_mut().insert(REPLAYED_HEADER, HeaderValue::from_static("true"));
         }
         call.finish(response.status(), error.as_ref());
         response
@@ -167,6 +180,7 @@ impl Call {
             guard: None,
             admission: Admission::new(slot),
             write: None,
+            is_replayed: false,
             connection,
             front_end,
         }
@@ -284,12 +298,17 @@ impl Call {
     }
 
     /// Like [`Call::execute`], for a write of `/kv`.
-    pub(crate) async fn write(&mut self, write: Write) -> Result<WriteResult, ApiError> {
+    pub(crate) async fn write(&mut self, write: Write, key: Option<IdempotencyKey>) -> Result<WriteResult, ApiError> {
         self.record.request_parsed();
         self.record.write(&write);
         let kv = &self.connection.api().services.kv;
         self.memory.reserve(kv.write_memory(&write)).await?;
-        let answer = kv.write(&self.caller, write).await?;
+        let answer = match key {
+            None => kv.write(&self.caller, write).await?,
+            // Boxed to keep the future of a plain put small.
+            Some(key) => Box::pin(kv.write_once(&self.caller, write, key)).await?,
+        };
+        self.is_replayed = answer.response.is_replayed;
         let revision = answer.response.revision;
         Ok(self.executed(answer, Some(revision)))
     }
@@ -365,6 +384,10 @@ impl Call {
         self.record.set_result(error);
         if matches!(error, Some(ApiError::TooManyLeases(_))) {
             self.admission.refused_by = LimitKind::Leases.name().into();
+            self.record_refusal();
+        }
+        if error == Some(&ApiError::IdempotencyTableFull) {
+            self.admission.refused_by = IDEMPOTENCY_LIMIT.into();
             self.record_refusal();
         }
         if error == Some(&ApiError::TooManyRequests) {

@@ -15,11 +15,11 @@ use super::access::{self, Page};
 const REQUEST_HEADERS: HeaderValue = HeaderValue::from_static(
     "accept, content-type, authorization, if-match, if-none-match, prefer, last-event-id, cache-control, \
      content-md5, content-digest, repr-digest, digest, grpc-timeout, grpc-metadata-hasleader, grpc-metadata-token, \
-     grpc-metadata-authorization, revgate-hint, traceparent, tracestate, baggage",
+     grpc-metadata-authorization, revgate-hint, idempotency-key, traceparent, tracestate, baggage",
 );
 const RESPONSE_HEADERS: HeaderValue = HeaderValue::from_static(
     "etag, link, revgate-lease, revgate-revision, retry-after, allow, warning, www-authenticate, accept-encoding, \
-     revgate-advice",
+     revgate-advice, idempotent-replayed",
 );
 
 /// The permissions that a response grants beyond those of etcd.

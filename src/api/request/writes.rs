@@ -18,14 +18,16 @@ use crate::base::{
     },
 };
 
+pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
 /// Names of fields that define or restrict a write, here or in similar APIs. In lower case, without separators.
 const DECISIVE_NAMES: &str = "key value val lease leaseid rangeend ignorevalue ignorelease compare cmp success failure \
     result target version createrevision modrevision revision rev ttl id perm permtype islearner nopassword password \
     action memberid alarm prevvalue prevexist previndex if ifmatch ifnonematch ifabsent ifexists condition cas limit \
     dryrun expire timeout minmodrevision maxmodrevision mincreaterevision maxcreaterevision countonly";
 
-/// Returns a header that would limit a write but has no effect in any API, and advice for the client. `If-Match` and
-/// `If-None-Match` are left to the caller.
+/// Returns a header that would limit a write but has no effect in any API, and advice for the client. `If-Match`,
+/// `If-None-Match` and `Idempotency-Key` are left to the caller.
 pub(crate) fn unsupported_header<'h>(
     method: &Method,
     headers: &'h HeaderMap,
@@ -43,15 +45,23 @@ pub(crate) fn unsupported_header<'h>(
             "x-http-method-override" | "x-http-method" | "x-method-override" if !is(method.as_str()) => {
                 "send the request with the method that you want"
             }
-            "idempotency-key" if method == Method::POST => "to repeat a write safely, use a condition on a revision",
             _ => return None,
         };
         Some((name, advice))
     })
 }
 
+/// Fails if a write that cannot honour an idempotency key has one.
+pub(crate) fn refuse_idempotency_key(headers: &HeaderMap) -> Result<(), ApiError> {
+    if headers.contains_key(IDEMPOTENCY_KEY) {
+        return Err(ApiError::IdempotencyUnsupported("here, but only in HTTP requests to /kv".into()));
+    }
+    Ok(())
+}
+
 /// Checks the headers and the query of a write over JSON or WebSocket.
 pub(crate) fn check_head(headers: &HeaderMap, query: Option<&str>) -> Result<(), ApiError> {
+    refuse_idempotency_key(headers)?;
     let condition = headers.keys().find(|name| **name == IF_MATCH || **name == IF_NONE_MATCH);
     let condition = condition.map(|name| (name, "put conditions into `compare` of /v3/kv/txn"));
     if let Some((name, advice)) = condition.or_else(|| unsupported_header(&Method::POST, headers)) {

@@ -133,6 +133,7 @@ impl Member {
         };
         let state = ReplicatedState {
             lessor: Arc::new(Lessor::new(clock.clone())),
+            idempotency: Arc::default(),
             members: Arc::new(Members::new(22, 11, vec![peer(&config)])),
             alarms: Arc::new(Alarms::new()),
             auth: Arc::new(AuthStore::new(Tokens::Simple(SimpleTokens::new(clock.clone(), AUTH_TOKEN_TTL_DEFAULT)))),

@@ -9,6 +9,7 @@ mod grpc;
 mod harness;
 mod held;
 mod http2;
+mod idempotency;
 mod interop;
 mod issuer;
 mod limits;

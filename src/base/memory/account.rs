@@ -25,6 +25,8 @@ pub(crate) enum Use {
     Leases,
     /// Users and roles.
     Users,
+    /// The records of idempotency keys.
+    Idempotency,
     /// Proposals, log entries, changes that are not in the data file, and the journal of the backup.
     Writes,
     /// A snapshot that is being installed, or a delete of many keys.
@@ -51,12 +53,13 @@ pub(crate) enum Use {
 }
 
 impl Use {
-    const ALL: [Use; 17] = {
+    const ALL: [Use; 18] = {
         use Use::*;
         [
             Keys,
             Leases,
             Users,
+            Idempotency,
             Writes,
             Apply,
             Requests,
@@ -80,6 +83,7 @@ impl Use {
             Use::Keys => ("keys", Share::Keys),
             Use::Leases => ("leases", Share::Keys),
             Use::Users => ("users", Share::Keys),
+            Use::Idempotency => ("idempotency", Share::Keys),
             Use::Writes => ("writes", Share::Writes),
             Use::Apply => ("apply", Share::Writes),
             Use::Requests => ("requests", Share::Requests),
@@ -181,9 +185,9 @@ impl MemoryAccount {
         self.provision().min(shares.kept_for_deletes())
     }
 
-    /// Returns the peak of the keys, leases and users. Their share limits this figure, which a restart does not change.
+    /// Returns the peak of all stored data. The share of the keys limits this figure, which a restart does not change.
     pub(crate) fn stored_peak(&self) -> u64 {
-        self.used(Use::Keys) + self.used(Use::Leases) + self.used(Use::Users) + self.provision()
+        self.used_of(Share::Keys) + self.provision()
     }
 
     /// Returns the part of the keys' share that is neither used nor lent, and the excess if that part is negative.

@@ -36,9 +36,13 @@ pub(crate) const fn allocation_bytes(bytes: usize) -> usize {
 }
 
 /// A lease, with its places in the order of expiry and in the digest of the store.
-pub(crate) const LEASE_BYTES: u64 = 180;
+pub(crate) const LEASE_BYTES: u64 = 192;
 /// A lease, with the pages that a commit needs to write or to delete it.
 pub(crate) const LEASE_PEAK_BYTES: u64 = LEASE_BYTES + 32;
+/// The place of an idempotency key in its index, when that has just grown.
+pub(crate) const IDEMPOTENCY_INDEX_BYTES: u64 = 56;
+/// A row of idempotency records, without the records.
+pub(crate) const IDEMPOTENCY_ROW_BYTES: u64 = 96;
 /// The record of the request that keeps a lease.
 pub(crate) const OWNER_BYTES: u64 = 112;
 

@@ -7,7 +7,7 @@ use super::revgatepb::CommandBatch;
 /// Number of the field `CommandBatch.commands`.
 const COMMANDS_FIELD: u32 = 1;
 /// Size of the `EntryTime` that follows a batch, in bytes.
-const TIME_BYTES: usize = 24;
+const TIME_BYTES: usize = 40;
 
 impl CommandBatch {
     /// Encodes a batch of encoded commands. Unlike the generated encoder, this allocates no memory per command.

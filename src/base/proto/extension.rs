@@ -2,7 +2,13 @@
 
 use bytes::Bytes;
 
-use super::revgatepb::{Beginning, Extension, NewLease, OwnedLease};
+use super::revgatepb::{Beginning, Command, Extension, Idempotency, NewLease, OwnedLease};
+
+impl Command {
+    pub(crate) fn idempotency(&self) -> Option<&Idempotency> {
+        self.extension.as_ref()?.idempotency.as_ref()
+    }
+}
 
 impl Extension {
     pub(crate) fn with_lease(lease: NewLease) -> Extension {
@@ -21,6 +27,8 @@ impl Extension {
         self.leases.is_empty()
             && self.additions.is_empty()
             && self.required.is_none()
+            && self.idempotency.is_none()
+            && !self.needs_one_compare
             && self.beginning() == Beginning::None
     }
 

@@ -16,7 +16,7 @@ use crate::{
 
 /// Returns the demand of a command, and the role in which a leader takes it. etcd has already committed an import.
 pub(super) fn demand_of(state: &ReplicatedState, command: &Command) -> (Demand, Role) {
-    let demand = command.request.as_ref().map(|request| state.demand(request)).unwrap_or_default();
+    let demand = state.command_demand(command);
     let is_import = matches!(command.request, Some(Request::Follow(_))) && demand.work != Work::Control;
     (demand, if is_import { Role::Follower } else { Role::Proposer })
 }
@@ -31,7 +31,7 @@ pub(super) fn combine(demands: Vec<(Demand, Role)>) -> (Demand, Role) {
 
 /// Claims the space of a batch that is in a log already. Fails if a command is malformed.
 pub(super) fn claim_logged(state: &ReplicatedState, batch: &ProposalBatch) -> io::Result<Claim> {
-    let demand = batch.requests()?.iter().map(|request| state.demand(request)).sum();
+    let demand = batch.shared_commands()?.iter().map(|command| state.command_demand(command)).sum();
     Ok(state.store.space().claim(demand, batch.encoded().len() as u64))
 }
 

@@ -38,6 +38,8 @@ use crate::{
     },
 };
 
+/// Upper bound for the size that an idempotency key adds to a command, in bytes.
+const IDEMPOTENCY_BYTES_MAX: usize = 64;
 /// Maximum number of entries that are committed and not yet applied. Above it, requests are refused.
 const APPLY_LAG_ENTRIES_MAX: u64 = 5_000;
 /// Like [`APPLY_LAG_ENTRIES_MAX`], for requests that revoke leases. The limit is higher because these requests free
@@ -151,6 +153,8 @@ impl Consensus {
         let bytes = command.encoded_len();
         let bytes_max = match command.request {
             Some(command::Request::Follow(_)) => IMPORT_BYTES_MAX,
+            // A value that fits without an idempotency key must fit with one.
+            _ if command.idempotency().is_some() => self.inner.request_bytes_max + IDEMPOTENCY_BYTES_MAX,
             _ => self.inner.request_bytes_max,
         };
         if bytes > bytes_max {

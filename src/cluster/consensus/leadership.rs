@@ -23,6 +23,7 @@ use super::{
     log::admission::Admission,
     member_status::MemberStatus,
     network::peers::{Peer, Peers, SLOW_CALL_ELECTION_TIMEOUTS},
+    proposal_time::ProposalTime,
     state_machine::RaftHandle,
     types::{TypeConfig, is_sole_voter, position_of},
 };
@@ -33,6 +34,7 @@ use crate::base::{
     proto::peerpb::{Empty, control_request::Request, control_response::Response},
     sort,
 };
+use crate::store::lease::Lessor;
 
 /// Maximum time between two attempts while no leader accepts requests.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(10);
@@ -59,6 +61,8 @@ pub(super) struct Leadership {
     pub(super) peers: Peers,
     pub(super) admission: Admission,
     pub(super) timekeeper: Timekeeper,
+    /// Source of the cluster time.
+    pub(super) lessor: Arc<Lessor>,
     pub(super) heartbeat_interval: Duration,
     pub(super) election_timeout: Duration,
     /// Id of the leader; `None` if there is none.
@@ -74,6 +78,11 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
+    /// Returns the time for a new log entry.
+    pub(super) fn now(&self) -> ProposalTime {
+        ProposalTime { wall: self.timekeeper.now(), cluster: self.lessor.cluster_clock.read() }
+    }
+
     /// Returns a receiver of the role, and the future that updates it until the library stops.
     ///
     /// The library also reports each contact with the leader. On a follower, every entry would thus wake all tasks that

@@ -16,6 +16,7 @@ mod membership;
 mod network;
 #[cfg(test)]
 pub(crate) mod pause;
+mod proposal_time;
 mod proposer;
 mod raft_thread;
 mod read_index;

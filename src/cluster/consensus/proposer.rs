@@ -39,11 +39,11 @@ use super::{
     leadership::Leadership,
     member_status::MemberStatus,
     network::{transport::PeerError, wire::read_refusal},
+    proposal_time::ProposalTime,
     types::{ProposalBatch, Response, TypeConfig, Waiter},
 };
 use crate::{
     base::{
-        clock::SourcedTime,
         error::ApiError,
         memory::{BATCH_BYTES_MAX, PROPOSALS_BYTES_MAX},
         metrics::{Metrics, StageTimes},
@@ -68,8 +68,6 @@ const SLOW_ENTRY_INTERVAL: Duration = Duration::from_millis(10);
 const SLOW_ENTRIES_IN_FLIGHT_MAX: usize = 64;
 /// Maximum number of parts of a refused batch that are proposed at once.
 const PARTS_IN_FLIGHT_MAX: usize = 16;
-/// Age from which on the time of a batch is replaced, in milliseconds.
-const TIME_AGE_MILLIS_MAX: u64 = 5;
 /// Maximum number of requests in the queue.
 const QUEUE_REQUESTS_MAX: usize = 65_536;
 /// A request that has no response this long after its deadline fails with a timeout.
@@ -254,7 +252,7 @@ impl Proposer {
                 first = self.wait_for_batch(&leadership.status, not_before), if !is_full || may_overlap => {
                     let Some(first) = first else { return };
                     let (submitted_at, deadline) = (first.waiter.submitted_at, first.deadline);
-                    if let Some((batch, requests, bytes)) = self.pack(first, leadership.timekeeper.now()) {
+                    if let Some((batch, requests, bytes)) = self.pack(first, leadership.now()) {
                         (in_flight_bytes, proposed_at) = (in_flight_bytes + bytes, Instant::now());
                         self.queue.in_flight_since.lock().push_back(submitted_at);
                         // Boxed, because the queue moves its futures several times.
@@ -283,7 +281,7 @@ impl Proposer {
 
     /// Batches the waiting requests, up to the limits. Returns the batch with the number and the size of its requests,
     /// or `None` if all their clients have disconnected.
-    fn pack(&mut self, first: Request, time: SourcedTime) -> Option<(ProposalBatch, usize, usize)> {
+    fn pack(&mut self, first: Request, time: ProposalTime) -> Option<(ProposalBatch, usize, usize)> {
         let mut bytes = 0;
         let waiting = (self.requests.len() + 1).min(BATCH_REQUESTS_MAX);
         let (mut commands, mut waiters) = (Vec::with_capacity(waiting), Vec::with_capacity(waiting));
@@ -399,10 +397,8 @@ async fn append(leadership: &Leadership, batch: &ProposalBatch) -> Result<Attemp
     let claim = leadership.admission.admit(batch, demand::combine(batch.demands())).await?;
     let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
     // A batch that has waited for an election would look like the work of a clock that is behind.
-    let now = leadership.timekeeper.now();
-    let is_stale =
-        |time: SourcedTime| time.source != now.source || time.millis.abs_diff(now.millis) > TIME_AGE_MILLIS_MAX;
-    let batch = if batch.time().is_some_and(is_stale) { batch.dated(now) } else { batch.clone() };
+    let now = leadership.now();
+    let batch = if batch.time().is_some_and(|time| time.is_stale(now)) { batch.dated(now) } else { batch.clone() };
     batch.set_claim(claim);
     leadership.raft.client_write_ff(batch, Some(responder)).await.map_err(|_| ApiError::Stopped)?;
     match response.await.map_err(|_| ApiError::Stopped)? {

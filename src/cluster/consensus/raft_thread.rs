@@ -173,6 +173,7 @@ pub(super) async fn run(
     let on_fatal = Arc::clone(&status);
     store.on_fatal(Box::new(move |error| on_fatal.fail(format!("backend file: {error}"))));
     let (members, timekeeper) = (Arc::clone(applier.members()), Timekeeper::new(applier.clock()));
+    let lessor = Arc::clone(&applier.state().lessor);
     let last = log.last_position();
     tracing::info!(last_term = last.term, last_index = last.index, "opened the log");
     if options.force_new_cluster {
@@ -205,6 +206,7 @@ pub(super) async fn run(
         peers,
         admission: Admission::new(log.clone(), store.clone()).map_err(ConsensusError::Thread)?,
         timekeeper,
+        lessor,
         heartbeat_interval,
         election_timeout,
         leader,

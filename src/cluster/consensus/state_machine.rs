@@ -110,8 +110,9 @@ impl StateMachine {
         };
         if let Some(batch) = batch {
             let mut applier = self.applier.lock();
-            applier.set_entry_time(batch.time());
-            let millis = batch.time().map_or(0, |time| time.millis);
+            applier.set_entry_time(batch.time().map(|time| time.wall));
+            applier.set_leader_time(batch.time().map(|time| time.cluster).unwrap_or_default());
+            let millis = batch.time().map_or(0, |time| time.wall.millis);
             let entry = EntryFacts { index: position.index, random: batch.id(), millis };
             applier.begin_entry(&commands, entry).map_err(io::Error::other)?;
         }

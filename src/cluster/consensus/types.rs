@@ -16,17 +16,15 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{compressed_commands, log::entry_times::EntryTimes, proposer::wakeups::Recipient};
+use super::{
+    compressed_commands, log::entry_times::EntryTimes, proposal_time::ProposalTime, proposer::wakeups::Recipient,
+};
 use crate::{
     base::{
-        clock::{SourcedTime, TimeSource},
         compression,
         error::ApiError,
         metrics::StageTimes,
-        proto::{
-            peerpb::EntryTime,
-            revgatepb::{Command, CommandBatch, command},
-        },
+        proto::revgatepb::{Command, CommandBatch},
         sync::Mutex,
     },
     store::{
@@ -105,7 +103,7 @@ pub(super) struct ProposalBatch(Arc<BatchInner>);
 struct BatchInner {
     id: u64,
     /// Time of the proposal. Entries of earlier releases have none.
-    time: Option<SourcedTime>,
+    time: Option<ProposalTime>,
     encoded: Bytes,
     /// Bytes by which compression has shortened `encoded`.
     saved_bytes: usize,
@@ -115,16 +113,12 @@ struct BatchInner {
     claim: Mutex<Option<Claim>>,
 }
 
-fn entry_time(time: SourcedTime) -> EntryTime {
-    EntryTime { millis: time.millis, source: time.source.encode() }
-}
-
 impl ProposalBatch {
     /// Creates a batch to propose from encoded commands. `waiters` has one item per command.
-    pub(super) fn new(commands: &[Vec<u8>], waiters: Vec<Waiter>, time: Option<SourcedTime>) -> ProposalBatch {
+    pub(super) fn new(commands: &[Vec<u8>], waiters: Vec<Waiter>, time: Option<ProposalTime>) -> ProposalBatch {
         let id = fastrand::u64(1..);
         let mut encoded = CommandBatch::encode_parts(commands, id);
-        time.into_iter().for_each(|time| entry_time(time).encode_raw(&mut encoded));
+        time.into_iter().for_each(|time| time.encode().encode_raw(&mut encoded));
         // The proposer keeps a batch within the bound.
         let saved_bytes = compressed_commands::saved_bytes(commands).unwrap_or(0);
         ProposalBatch::from_parts((id, time), (encoded.into(), saved_bytes), waiters)
@@ -138,25 +132,24 @@ impl ProposalBatch {
         for command in commands.into_iter().filter(|command| !compression::is_frame(command)) {
             Command::decode(command)?;
         }
-        let EntryTime { millis, source } = EntryTime::decode(&encoded[..])?;
-        let time = Some(SourcedTime { millis, source: TimeSource::decode(&source) });
+        let time = Some(ProposalTime::decode(&encoded)?);
         Ok(ProposalBatch::from_parts((id, time), (encoded, saved_bytes), Vec::new()))
     }
 
     /// Like [`decode`](Self::decode), for a batch that gets the time of the leader. A follower with a wrong clock could
     /// otherwise raise the time of all later revisions.
-    pub(super) fn decode_forwarded(encoded: &[u8], time: SourcedTime) -> io::Result<ProposalBatch> {
-        ProposalBatch::decode([encoded, &entry_time(time).encode_to_vec()].concat().into())
+    pub(super) fn decode_forwarded(encoded: &[u8], time: ProposalTime) -> io::Result<ProposalBatch> {
+        ProposalBatch::decode([encoded, &time.encode().encode_to_vec()].concat().into())
     }
 
     fn from_parts(
-        (id, time): (u64, Option<SourcedTime>),
+        (id, time): (u64, Option<ProposalTime>),
         (encoded, saved_bytes): (Bytes, usize),
         waiters: Vec<Waiter>,
     ) -> ProposalBatch {
         ProposalBatch(Arc::new(BatchInner {
             id,
-            time: time.filter(|time| time.millis > 0),
+            time: time.filter(|time| time.wall.millis > 0),
             encoded,
             saved_bytes,
             waiters: Arc::new(Mutex::new(waiters)),
@@ -166,8 +159,8 @@ impl ProposalBatch {
     }
 
     /// Returns the batch with another time. Both have the same waiters.
-    pub(super) fn dated(&self, time: SourcedTime) -> ProposalBatch {
-        let encoded = [&self.0.encoded[..], &entry_time(time).encode_to_vec()].concat().into();
+    pub(super) fn dated(&self, time: ProposalTime) -> ProposalBatch {
+        let encoded = [&self.0.encoded[..], &time.encode().encode_to_vec()].concat().into();
         let (id, waiters) = (self.0.id, Arc::clone(&self.0.waiters));
         ProposalBatch(Arc::new(BatchInner {
             id,
@@ -180,7 +173,7 @@ impl ProposalBatch {
         }))
     }
 
-    pub(super) fn time(&self) -> Option<SourcedTime> {
+    pub(super) fn time(&self) -> Option<ProposalTime> {
         self.0.time
     }
 
@@ -223,13 +216,13 @@ impl ProposalBatch {
         Some(halves.map(|(commands, waiters)| ProposalBatch::new(commands, waiters, self.time())))
     }
 
-    /// Returns the requests for an estimate of their effect, without copies. Fails if a command is malformed.
-    pub(super) fn requests(&self) -> io::Result<Vec<command::Request>> {
-        let mut requests = Vec::new();
+    /// Returns the commands for an estimate of their effect, without copies. Fails if a command is malformed.
+    pub(super) fn shared_commands(&self) -> io::Result<Vec<Command>> {
+        let mut commands = Vec::new();
         for command in compressed_commands::plain_commands(self.0.encoded.clone())? {
-            requests.extend(Command::decode(command)?.request);
+            commands.push(Command::decode(command)?);
         }
-        Ok(requests)
+        Ok(commands)
     }
 
     /// Returns the demands of the commands whose clients wait on this member.

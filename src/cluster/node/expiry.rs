@@ -1,19 +1,24 @@
-//! Background tasks for leases. One follows the leadership, the other revokes expired leases while this member is the
-//! leader.
+//! Background tasks for leases and idempotency keys. One follows the leadership. The others record the cluster time, and
+//! revoke expired leases, while this member is the leader.
 
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, future, stream::FuturesUnordered};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::{Core, WorkKind};
 use crate::{
     base::{error::ApiError, proto::revgatepb::OwnedLease},
-    store::apply::Applied,
+    store::{
+        apply::{Applied, ReplicatedState},
+        members::Feature,
+    },
 };
 
 /// Interval at which the leader checks for expired leases, in milliseconds.
 const EXPIRY_INTERVAL_MILLIS: u64 = 500;
+/// Interval at which the leader checks if the cluster time must be recorded.
+const CLUSTER_TIME_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of leases that are revoked at once. Other writes wait for at most one such batch.
 const BATCH_LEASES_MAX: usize = 1_024;
 /// A batch ends with the lease that brings it to this number of keys.
@@ -21,26 +26,56 @@ const BATCH_KEYS_MAX: usize = 2_048;
 /// Time after which a failed revocation is retried, in seconds.
 const REVOKE_RETRY_SECS: u64 = 3;
 
-/// Lets the leases count down while this member is the leader, until consensus shuts down. In each new term, every
-/// lease restarts with its full TTL plus an election timeout, because another leader may have renewed it.
+/// Lets the leases count down while this member is the leader, until consensus shuts down.
 ///
 /// If the leader loses and regains its quorum within a term, the countdowns only pause. Resetting them would let
 /// clients renew leases whose revocation is already in the log.
 pub(crate) async fn follow_leadership(core: Core) {
-    let mut leadership = core.consensus.leadership();
+    let (mut leadership, lessor) = (core.consensus.leadership(), &core.state.lessor);
     let mut promoted_in = None;
     loop {
         let led_term = *leadership.borrow_and_update();
-        core.state.lessor.set_paused(led_term.is_none());
-        if led_term > promoted_in {
-            core.state.lessor.promote(core.settings.election_timeout);
-            promoted_in = led_term;
+        let primary_term = led_term.filter(|_| led_term <= promoted_in);
+        lessor.cluster_clock.set_paused(primary_term.is_none());
+        core.primary.send_replace(primary_term);
+        tokio::select! {
+            biased;
+            changed = leadership.changed() => if changed.is_err() { break },
+            () = apply_earlier_terms(&core), if led_term > promoted_in => {
+                lessor.promote(led_term.unwrap_or(0), core.members.allows(Feature::ClusterTime));
+                promoted_in = led_term;
+            }
         }
-        core.primary.send_replace(led_term);
-        if leadership.changed().await.is_err() {
-            core.state.lessor.demote();
-            core.primary.send_replace(None);
-            return;
+    }
+    lessor.demote();
+    core.primary.send_replace(None);
+}
+
+/// Waits until this member has the renewals and the cluster time that earlier leaders have recorded.
+async fn apply_earlier_terms(core: &Core) {
+    while core.consensus.catch_up().await.is_err() {
+        sleep(core.settings.heartbeat_interval).await;
+    }
+}
+
+/// Writes a log entry whenever the recorded cluster time is too old for the leases, or idempotency records have expired.
+pub(crate) async fn record_cluster_time(core: Core) {
+    let ReplicatedState { lessor, idempotency, .. } = &core.state;
+    let is_due = || {
+        let next_expiry = idempotency.lock().next_expiry_millis().map(Duration::from_millis);
+        lessor.is_checkpoint_due() || next_expiry.is_some_and(|expiry| expiry <= lessor.cluster_clock.now())
+    };
+    loop {
+        core.update_idempotency_limit();
+        let term = core.primary.borrow().filter(|_| core.members.allows(Feature::ClusterTime));
+        let term = term.filter(|_| is_due() && core.admit(WorkKind::Expire).is_ok());
+        // The next round tries again.
+        let has_written = match term {
+            Some(term) => core.commit_checkpoint(Vec::new(), term).await.is_ok(),
+            None => false,
+        };
+        if !has_written {
+            sleep(CLUSTER_TIME_INTERVAL).await;
         }
     }
 }

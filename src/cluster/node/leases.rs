@@ -5,16 +5,20 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Caller, Core, WorkKind};
+use super::{Caller, Core, WorkKind, command};
 use crate::{
     base::{
         error::ApiError,
-        proto::peerpb::{
-            LeaseRequest, LeaseResponse, RenewalRequest, control_request::Request, control_response::Response,
-            refusal::Reason, renewal_request::Condition,
+        proto::{
+            etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest},
+            peerpb::{
+                LeaseRequest, LeaseResponse, RenewalRequest, control_request::Request, control_response::Response,
+                refusal::Reason, renewal_request::Condition,
+            },
+            revgatepb::{Command, command::Request as Change},
         },
     },
-    store::{apply, mvcc::KeyRange},
+    store::{apply, members::Feature, mvcc::KeyRange},
 };
 
 /// Maximum number of renewals in a batch. A stream also holds this many for its next batch.
@@ -102,12 +106,38 @@ impl Core {
                 sleep(HOLD_INTERVAL).await;
             }
         };
-        tokio::select! { biased; confirmed = self.confirm_leadership() => confirmed?, never = hold => never }
+        let term =
+            tokio::select! { biased; confirmed = self.confirm_leadership() => confirmed?, never = hold => never };
         let renew = |&id| {
             self.authorize_renewal(caller, id, condition)?;
             Ok(self.renew_or_read(LeaseRequest { id, renew: true })?.remaining_secs)
         };
-        Ok(ids.iter().map(renew).collect())
+        let ttls: Ttls = ids.iter().map(renew).collect();
+        let renewed = ids.iter().zip(&ttls).filter(|(_, ttl)| matches!(ttl, Ok(1..)));
+        self.record_renewals(renewed.map(|(id, _)| *id), term).await?;
+        Ok(ttls)
+    }
+
+    /// Commits the renewals of long leases. Without that, the next leader would let them expire early.
+    async fn record_renewals(&self, ids: impl Iterator<Item = i64>, term: u64) -> Result<(), ApiError> {
+        let ids =
+            if self.members.allows(Feature::ClusterTime) { self.state.lessor.unrecorded(ids) } else { Vec::new() };
+        if ids.is_empty() {
+            return Ok(());
+        }
+        // Boxed to keep the future of a stream of renewals small.
+        Box::pin(self.commit_checkpoint(ids, term)).await.map_err(|error| match error {
+            // The caller repeats the renewal on the next leader.
+            ApiError::LeaderChanged | ApiError::NoLeader => ApiError::NotLeader,
+            error => error,
+        })
+    }
+
+    /// Records the cluster time and the renewals of leases, unless this member has lost the leadership of `term`.
+    pub(super) async fn commit_checkpoint(&self, ids: Vec<i64>, term: u64) -> Result<(), ApiError> {
+        let checkpoints = ids.into_iter().map(|id| LeaseCheckpoint { id, remaining_ttl: 0 }).collect();
+        let request = Change::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
+        self.consensus.propose(Command { required_term: term, ..command(None, request) }).await.map(drop)
     }
 
     /// Executes a request on the leader, which may be this member. Retries until the request timeout.
@@ -128,16 +158,19 @@ impl Core {
 
     /// Executes a request, or fails with [`ApiError::NotLeader`].
     pub(crate) async fn serve_as_leader(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
-        self.confirm_leadership().await?;
-        self.renew_or_read(request)
+        let term = self.confirm_leadership().await?;
+        let response = self.renew_or_read(request)?;
+        self.record_renewals((request.renew && response.found).then_some(request.id).into_iter(), term).await?;
+        Ok(response)
     }
 
-    async fn confirm_leadership(&self) -> Result<(), ApiError> {
+    /// Returns the term in which this member is the leader.
+    async fn confirm_leadership(&self) -> Result<u64, ApiError> {
         let term = self.primary.borrow().ok_or(ApiError::NotLeader)?;
         // A new leader must first apply the grants and revocations of earlier terms. A replaced leader must not confirm
         // a renewal, because its successor would not know of it.
         self.confirm(WorkKind::Expire).await?;
-        if self.consensus.elected_term() == Some(term) { Ok(()) } else { Err(ApiError::NotLeader) }
+        if self.consensus.elected_term() == Some(term) { Ok(term) } else { Err(ApiError::NotLeader) }
     }
 
     fn renew_or_read(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {

@@ -13,6 +13,7 @@ mod figures;
 mod gate;
 pub(crate) mod headroom;
 pub(crate) mod history_advice;
+mod idempotency;
 mod leases;
 mod levels;
 mod memory;
@@ -24,7 +25,12 @@ pub(crate) mod space_rule;
 pub(crate) mod write_pacer;
 mod writes;
 
-use std::{net::SocketAddr, ops::Deref, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    ops::Deref,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use tokio::{
     sync::{Mutex, Semaphore, oneshot, watch},
@@ -89,6 +95,8 @@ pub(crate) struct CoreFields {
     pub(crate) unready_until: crate::base::sync::Mutex<Option<Instant>>,
     /// Term in which leases count down on this member; `None` while it is not the leader.
     primary: watch::Sender<Option<u64>>,
+    /// Limit of the table of idempotency keys, for the commands of this member.
+    idempotency_bytes_max: AtomicU64,
     /// Revision at which this member last raised its NOSPACE alarm. Held while it raises the alarm.
     raising_alarm: Mutex<Option<i64>>,
     /// Held while the store rises to the minimum feature level, so that concurrent writes share one log entry.
@@ -128,6 +136,7 @@ impl Core {
             request_timeout: settings.request_timeout(),
             unready_until: crate::base::sync::Mutex::default(),
             primary: watch::Sender::default(),
+            idempotency_bytes_max: idempotency::TABLE_BYTES_MIN.into(),
             raising_alarm: Mutex::default(),
             raising_level: Mutex::default(),
             heavy_commands: Arc::new(Semaphore::new(1)),

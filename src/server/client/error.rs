@@ -30,7 +30,7 @@ pub enum ErrorKind {
     Unavailable,
     /// The member has stopped, or is stopping.
     Stopped,
-    /// The write may have happened, or may still happen. Read its keys before you repeat it.
+    /// The write may have happened, or may still happen. Repeat it only with a condition that cannot hold twice.
     OutcomeUnknown,
     /// The member has damaged data, or an internal error.
     Internal,

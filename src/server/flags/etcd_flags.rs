@@ -7,7 +7,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use self::table::{ALWAYS_COMPARED, FEATURE_GATES, FLAGS};
+use self::table::{ALWAYS_CHECKPOINTED, ALWAYS_COMPARED, FEATURE_GATES, FLAGS};
 use crate::base::input::parse_bool;
 
 /// Prefix that many flags had before etcd 3.6.
@@ -77,5 +77,5 @@ fn gate_reason(gate: &str) -> Result<Option<String>, String> {
     let (name, is_on) = pair.ok_or_else(|| format!("{gate}: expected NAME=true or NAME=false"))?;
     let known = FEATURE_GATES.iter().find(|(names, _)| names.split(' ').any(|own| own == name));
     let (_, reason) = known.ok_or_else(|| format!("{name} is no feature gate of etcd 3.7: correct or remove it"))?;
-    Ok((!is_on || *reason != ALWAYS_COMPARED).then(|| format!("{name}: {reason}")))
+    Ok((!is_on || ![ALWAYS_COMPARED, ALWAYS_CHECKPOINTED].contains(reason)).then(|| format!("{name}: {reason}")))
 }

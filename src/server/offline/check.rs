@@ -8,7 +8,7 @@ use crate::store::{
     auth,
     bolt::{CheckedPair, Damage, DamagedRange},
     disk::Disk,
-    lease, members,
+    idempotency, lease, members,
     mvcc::{self, KeyAudit, buckets},
 };
 
@@ -124,6 +124,7 @@ fn check_record(keys: &mut KeyAudit, pair: &CheckedPair<'_>) -> Result<(), Strin
     keys.check_pair(pair.bucket, pair.key, pair.value)?;
     match pair.bucket {
         buckets::LEASE => lease::check_record(pair.key, pair.value),
+        buckets::IDEMPOTENCY => idempotency::check_record(pair.key, pair.value),
         buckets::ALARM => Alarms::check_record(pair.key),
         bucket => {
             auth::check_record(bucket, pair.key, pair.value)?;

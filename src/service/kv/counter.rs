@@ -14,7 +14,7 @@ use tokio::{
 use super::{
     KvService,
     conditions::{Condition, Unmet},
-    extended::new_lease,
+    extended::addition,
     simple_txn::{first_entry, operation},
     single_key::KeyRead,
     write::Timed,
@@ -26,7 +26,6 @@ use crate::{
         proto::{
             etcdserverpb::{PutRequest, RangeRequest, TxnRequest, request_op::Request as Op},
             mvccpb::KeyValue,
-            revgatepb::{Addition, Extension},
         },
     },
     cluster::node::{Caller, wrong_outcome},
@@ -64,11 +63,8 @@ impl KvService {
 
     async fn add_in_one_command(&self, caller: &Caller, add: Add) -> Result<Timed, ApiError> {
         let Add { key, amount, ttl_secs, conditions } = add;
-        let lease = ttl_secs.map(new_lease);
-        let put = PutRequest { key: key.clone(), lease: lease.map_or(0, |lease| lease.id), ..Default::default() };
-        let additions = vec![Addition { key: key.clone(), amount }];
-        let mut extension = Extension { leases: Vec::from_iter(lease), additions, ..Extension::default() };
-        let (answer, verdict) = self.write_if(caller, &key, conditions, Op::RequestPut(put), &mut extension).await?;
+        let (step, mut extension) = addition(&key, amount, ttl_secs);
+        let (answer, verdict) = self.write_if(caller, &key, conditions, step, &mut extension).await?;
         let outcome = match (verdict, answer.response.responses.first().and_then(first_entry)) {
             (Ok(_), Some(entry)) => Outcome::Added { sum: entry.value.clone() },
             (Ok(_), None) => return Err(wrong_outcome("addition")),
@@ -87,7 +83,7 @@ impl KvService {
             let KeyRead { revision, found, .. } = self.get(caller, &read).await?;
             let mod_revision = found.as_ref().map_or(0, |kv| kv.mod_revision);
             if !conditions.allow(mod_revision) {
-                return Ok(WriteResult { revision, outcome: Unmet { key, mod_revision, conditions }.into() }.into());
+                return Ok(WriteResult::new(revision, Unmet { key, mod_revision, conditions }.into()).into());
             }
             let sum = Bytes::from(apply::sum(&key, found.as_ref().map(|kv| &kv.value[..]), amount)?);
             let answer = self.txn(caller, replace_unchanged(&key, found, sum.clone())).await?;

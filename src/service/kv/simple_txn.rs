@@ -137,6 +137,8 @@ pub(crate) enum ResultForm {
     Folder,
     /// A put, with its lease.
     Put(i64),
+    /// A read whose pairs a repeated transaction can no longer return.
+    Omitted,
     Other,
 }
 

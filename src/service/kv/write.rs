@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{
     KvService,
     conditions::{Condition, Conditions, Unmet},
-    extended::new_lease,
+    extended::leased_put,
     simple_txn::{first_entry, operation, result_form},
     write_types::{Lifetime, Outcome, Put, Refusal, Txn, TxnSteps, Write, WriteResult},
 };
@@ -64,15 +64,7 @@ impl KvService {
     /// Executes a put with a TTL or with conditions.
     async fn put_with_options(&self, caller: &Caller, put: Put) -> Result<Timed, ApiError> {
         let Put { key, value, lifetime, conditions } = put;
-        let (lease, mut extension) = match lifetime {
-            Lifetime::Unlimited => (0, Extension::default()),
-            Lifetime::Lease(id) => (id, Extension::default()),
-            Lifetime::Ttl(ttl_secs) => {
-                let lease = new_lease(ttl_secs);
-                (lease.id, Extension::with_lease(lease))
-            }
-        };
-        let request = PutRequest { key: key.clone(), value, lease, ..Default::default() };
+        let (request, mut extension) = leased_put(key.clone(), value, lifetime);
         if conditions.is_empty() && self.core.has_extensions() {
             let answer = self.extended_put(caller, request, &mut extension).await?;
             return Ok(answer.map(|response| self.result_of_put(&key, response.header, extension.leases.pop())));
@@ -92,7 +84,7 @@ impl KvService {
     fn result_of_put(&self, key: &[u8], header: Option<ResponseHeader>, granted: Option<NewLease>) -> WriteResult {
         let revision = header.map_or(0, |header| header.revision);
         let is_new = self.core.figures().was_created(key, revision);
-        WriteResult { revision, outcome: Outcome::Put { is_new, granted } }
+        WriteResult::new(revision, Outcome::Put { is_new, granted })
     }
 
     async fn delete_all(&self, caller: &Caller, key: Bytes, range_end: Bytes) -> Result<Timed, ApiError> {
@@ -122,12 +114,7 @@ impl KvService {
         let mut condition = conditions.0.first().copied();
         // All compares of a txn must hold, so each txn tries one condition. A failed txn returns the current revision.
         for _ in 0..=2 * conditions.0.len() {
-            let mut txn = TxnRequest { success: vec![operation(op.clone())], ..Default::default() };
-            if let Some(condition) = condition {
-                let current = RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
-                txn.compare = vec![condition.compare(key.clone())];
-                txn.failure = vec![operation(Op::RequestRange(current))];
-            }
+            let txn = conditional_txn(key, condition.as_slice(), op.clone());
             let answer = self.execute_txn(caller, txn, extension).await?;
             if answer.response.succeeded {
                 return Ok((answer, Ok(condition)));
@@ -183,7 +170,7 @@ impl KvService {
             && conditions.allow(kv.mod_revision)
             && let Some(ttl_secs @ 1..) = leases.keep_key_alive(caller, kv).await
         {
-            return Ok(WriteResult { revision, outcome: Outcome::Renewed { ttl_secs } });
+            return Ok(WriteResult::new(revision, Outcome::Renewed { ttl_secs }));
         }
         let (revision, found) = self.get_without_value(caller, &key, false).await?;
         let mod_revision = found.as_ref().map_or(0, |kv| kv.mod_revision);
@@ -196,7 +183,7 @@ impl KvService {
                 ttl_secs => Outcome::Renewed { ttl_secs },
             },
         };
-        Ok(WriteResult { revision, outcome })
+        Ok(WriteResult::new(revision, outcome))
     }
 
     /// Reads a key, and the revision of the store. No budget counts the value, so it must not be kept during a wait.
@@ -208,6 +195,16 @@ impl KvService {
     ) -> Result<(i64, Option<KeyValue>), ApiError> {
         let read = self.get(caller, &RangeRequest { key: key.clone(), serializable, ..Default::default() }).await?;
         Ok((read.revision, read.found.map(|kv| KeyValue { value: Bytes::new(), ..kv })))
+    }
+}
+
+/// Returns a txn with one step. If the conditions on its key do not hold, the txn reads the revision of the key.
+pub(super) fn conditional_txn(key: &Bytes, conditions: &[Condition], step: Op) -> TxnRequest {
+    let current = || RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
+    TxnRequest {
+        compare: conditions.iter().map(|condition| condition.compare(key.clone())).collect(),
+        success: vec![operation(step)],
+        failure: Vec::from_iter(conditions.first().map(|_| operation(Op::RequestRange(current())))),
     }
 }
 

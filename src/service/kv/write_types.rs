@@ -6,9 +6,12 @@ use super::{
     conditions::{Conditions, Unmet},
     simple_txn::ResultForm,
 };
-use crate::base::proto::{
-    etcdserverpb::{Compare, ResponseHeader, ResponseOp, TxnRequest, TxnResponse},
-    revgatepb::{Extension, NewLease},
+use crate::base::{
+    error::ApiError,
+    proto::{
+        etcdserverpb::{Compare, ResponseHeader, ResponseOp, TxnRequest, TxnResponse},
+        revgatepb::{Extension, NewLease},
+    },
 };
 
 /// A write that a client has asked for.
@@ -73,11 +76,17 @@ pub(crate) struct WriteResult {
     /// Revision of the write. If nothing was written, the revision at which the store was read.
     pub(crate) revision: i64,
     pub(crate) outcome: Outcome,
+    /// True if an earlier request with the same idempotency key has had this result.
+    pub(crate) is_replayed: bool,
 }
 
 impl WriteResult {
+    pub(super) fn new(revision: i64, outcome: Outcome) -> WriteResult {
+        WriteResult { revision, outcome, is_replayed: false }
+    }
+
     pub(super) fn at(header: Option<ResponseHeader>, outcome: Outcome) -> WriteResult {
-        WriteResult { revision: header.map_or(0, |header| header.revision), outcome }
+        WriteResult::new(header.map_or(0, |header| header.revision), outcome)
     }
 }
 
@@ -128,6 +137,8 @@ pub(crate) enum Refusal {
     WithoutTtl(Bytes),
     /// The lease of the key has ended before its renewal.
     Expired(Bytes),
+    /// An error that is recorded as the result of an idempotency key.
+    Failed(ApiError),
 }
 
 impl From<Unmet> for Outcome {

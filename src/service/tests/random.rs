@@ -102,7 +102,7 @@ pub(super) fn hash_history(cluster: &Cluster) -> u64 {
 }
 
 /// Injects one fault or maintenance operation. Half of them affect the leader.
-async fn inject(cluster: &Cluster) {
+pub(super) async fn inject(cluster: &Cluster) {
     let random_id = || cluster.random_id();
     let id = cluster.leader().filter(|_| fastrand::bool()).map_or_else(random_id, |leader| leader.id);
     let Some(member) = cluster.member(id) else { return Box::pin(cluster.restart(id)).await };

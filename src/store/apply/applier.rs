@@ -25,7 +25,7 @@ use super::{
     quota::growth_bytes,
     reservation::{Reservation, ReservedBytes},
     snapshot::SnapshotRecords,
-    txn::{Execution, deletable_range},
+    txn::{Execution, Finished, deletable_range},
     validate,
 };
 use crate::{
@@ -39,13 +39,14 @@ use crate::{
             etcdserverpb::{
                 AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest,
                 DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
-                PutRequest, TxnRequest, alarm_request::AlarmAction,
+                PutRequest, TxnRequest, TxnResponse, alarm_request::AlarmAction,
             },
             revgatepb::{Command, Extension, FollowRequest, NewLease, command::Request, follow_request::Step},
         },
     },
     store::{
         auth::Identity,
+        lease::LeaderTime,
         members::{FEATURE_LEVEL, Feature, Members, NewMember},
         mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement, Stamp},
     },
@@ -69,12 +70,15 @@ pub(crate) struct Applier {
     entry_time: Option<SourcedTime>,
     /// Time of the entry in progress.
     current_time: Option<SourcedTime>,
+    /// Cluster time of the entry that is applied next, as its leader has read it.
+    leader_time: LeaderTime,
 }
 
 impl Applier {
     /// Creates an applier that continues after the last entry in the backend file.
     pub(crate) fn new(state: ReplicatedState, config: &Settings, metrics: &Metrics) -> Applier {
         state.store.set_gaps_below(state.members.follow.gaps_below());
+        state.report_idempotency();
         Applier {
             metrics: ApplyMetrics::new(config.warning_apply_duration, &state, metrics),
             time: metrics.time.clone(),
@@ -88,6 +92,7 @@ impl Applier {
             notify_time: Duration::ZERO,
             entry_time: None,
             current_time: None,
+            leader_time: LeaderTime::default(),
             state,
         }
     }
@@ -135,6 +140,11 @@ impl Applier {
         self.entry_time = time;
     }
 
+    /// Sets the cluster time of the entry that is applied next.
+    pub(crate) fn set_leader_time(&mut self, time: LeaderTime) {
+        self.leader_time = time;
+    }
+
     /// Returns the time spent on passing changes to the watch hub since the last call.
     pub(crate) fn take_notify_time(&mut self) -> Duration {
         std::mem::take(&mut self.notify_time)
@@ -172,6 +182,7 @@ impl Applier {
         records.restore(&self.state, &mut file)?;
         self.metrics.set_auth_revision(&self.state);
         self.metrics.set_members(&self.state);
+        self.state.report_idempotency();
         self.metrics.set_leases(&self.state);
         self.position = file.position();
         let (state, revision) = (self.state.clone(), file.revision());
@@ -199,11 +210,14 @@ impl Applier {
         commands: &[Command],
         is_awaited: bool,
     ) -> Result<Vec<Result<Applied, ApiError>>, ApplyFatal> {
-        let time = self.entry_time.take();
+        let (time, leader_time) = (self.entry_time.take(), std::mem::take(&mut self.leader_time));
         if position.index <= self.position.index {
             return Ok(Vec::new());
         }
         (self.is_awaited, self.current_time) = (is_awaited, time);
+        // The reading of a former leader may be ahead of the time that its successors have continued.
+        let cluster_millis = if leader_time.term == position.term { leader_time.millis } else { 0 };
+        self.state.begin_cluster_time(cluster_millis);
         let mut outcomes = Vec::with_capacity(commands.len());
         let mut began = Instant::now();
         // Members of an earlier level would store no stamps, and all members must have the same.
@@ -218,7 +232,7 @@ impl Applier {
                 self.state.store.set_stamp(millis.map(|millis| Stamp { millis, user: user.into() }));
             }
             let before = cfg!(debug_assertions).then(|| Observed::of(&self.state));
-            let outcome = match self.apply_command(position, command) {
+            let outcome = match self.apply_command(position, command, cluster_millis) {
                 Ok(applied) => Ok(applied),
                 Err(Failure::Refused(error)) => Err(error),
                 // Only a single member may refuse this, and only if no client was told that the command has succeeded.
@@ -235,6 +249,7 @@ impl Applier {
             began = ended;
             outcomes.push(outcome);
         }
+        self.state.end_cluster_time();
         self.state.store.end_entry(position);
         self.metrics.set_leases(&self.state);
         if self.origins() != origins && !self.state.members.is_alone() {
@@ -250,7 +265,12 @@ impl Applier {
         [self.state.members.allows(Feature::Lineage), self.state.store.revision() > 1]
     }
 
-    fn apply_command(&mut self, position: LogPosition, command: &Command) -> Result<Applied, Failure> {
+    fn apply_command(
+        &mut self,
+        position: LogPosition,
+        command: &Command,
+        cluster_millis: u64,
+    ) -> Result<Applied, Failure> {
         let extension = command.extension.as_deref();
         let request = command.request.as_ref().ok_or(Failure::Fatal(FatalCause::UnknownCommand))?;
         // A former leader has proposed the command.
@@ -266,6 +286,8 @@ impl Applier {
             Request::Alarm(_) | Request::Authenticate(_) | Request::AuthDisable(_) => {}
             // A member that replaces a damaged one needs this command to become a voter.
             Request::ClusterMemberAttrSet(_) if self.state.members.allows(Feature::Lineage) => {}
+            // A refusal would cost clients their leases.
+            Request::LeaseCheckpoint(_) => {}
             // A frozen etcd must get its writes back.
             Request::Follow(FollowRequest { step: Some(Step::Release(_) | Step::Thawed(_)) }) => {}
             _ if self.state.alarms.is_raised(AlarmType::Corrupt) => return Err(ApiError::Corrupt.into()),
@@ -294,6 +316,18 @@ impl Applier {
             authorize_command(&self.state, &identity, request)?;
             extension.map_or(Ok(()), |extension| authorize_extension(&self.state, &identity, extension))?;
         }
+        if let Some((extension, idempotency)) = extension.zip(command.idempotency()) {
+            return self.apply_once(request, extension, idempotency);
+        }
+        self.check_limits(request, extension)?;
+        if let Request::FeatureLevelSet(level @ ..=FEATURE_LEVEL) = request {
+            return Ok(self.raise_level(*level, cluster_millis));
+        }
+        let origin = if command.header.is_some() { Origin::Client } else { Origin::Member };
+        self.execute(request, extension, origin, command.is_atomic)
+    }
+
+    pub(super) fn check_limits(&self, request: &Request, extension: Option<&Extension>) -> Result<(), ApiError> {
         let live_keys = |range: &KeyRange| self.state.store.known_and_live_keys(range).1;
         // The size of stored values is checked later, when they are read.
         check_work(request, &Sizes { keys_in: &live_keys, value_bytes: &|_| 0 })?;
@@ -303,10 +337,18 @@ impl Applier {
         // Store sizes differ between members, but a command must have the same outcome on all of them. `service`
         // therefore checks the size on its own member, and raises the alarm through the log.
         if self.state.alarms.is_raised(AlarmType::Nospace) && growth_bytes(request) > 0 {
-            return Err(ApiError::NoSpace.into());
+            return Err(ApiError::NoSpace);
         }
-        let origin = if command.header.is_some() { Origin::Client } else { Origin::Member };
-        self.execute(request, extension, origin, command.is_atomic)
+        Ok(())
+    }
+
+    fn raise_level(&self, level: u64, cluster_millis: u64) -> Applied {
+        let ReplicatedState { store, members, .. } = &self.state;
+        if level >= Feature::ClusterTime.level() && !members.allows(Feature::ClusterTime) {
+            self.state.start_cluster_time(cluster_millis);
+        }
+        store.stage(vec![members.raise_feature_level(level)]);
+        Applied::FeatureLevel
     }
 
     fn execute(
@@ -319,9 +361,14 @@ impl Applier {
         let state = &self.state;
         match request {
             Request::Put(request) => self.put(request, extension),
-            Request::DeleteRange(request) if !request.prev_kv && is_atomic => self.delete_all(request),
+            Request::DeleteRange(request) if !request.prev_kv && is_atomic => {
+                Ok(Applied::DeleteRange { response: self.delete_all(request)?, memory: None, is_done: true })
+            }
             Request::DeleteRange(request) => self.delete_range(request),
-            Request::Txn(request) => self.txn(request, extension),
+            Request::Txn(request) => {
+                let (response, finished) = self.execute_txn(request, extension)?;
+                Ok(Applied::Txn(response, self.publish_and_reserve(finished)?))
+            }
             Request::Compaction(request) => self.compact(*request),
             Request::LeaseGrant(request) => self.lease_grant(*request),
             Request::LeaseRevoke(request) => self.lease_revoke(*request, is_atomic),
@@ -337,13 +384,15 @@ impl Applier {
             Request::PageKeySet(request) => Ok(cluster::set_page_key(state, request)?),
             Request::ClusterMemberAttrSet(request) => Ok(cluster::set_attributes(state, request)?),
             Request::DowngradeInfoSet(request) => Ok(cluster::set_downgrade(state, request)?),
-            Request::FeatureLevelSet(level @ ..=FEATURE_LEVEL) => {
-                state.store.stage(vec![state.members.raise_feature_level(*level)]);
-                Ok(Applied::FeatureLevel)
+            Request::LeaseCheckpoint(request) if state.members.allows(Feature::ClusterTime) => {
+                let renewals = request.checkpoints.iter().filter_map(|renewal| state.lessor.record_renewal(renewal.id));
+                state.store.stage(renewals.collect());
+                Ok(Applied::LeaseCheckpoint)
             }
-            Request::FeatureLevelSet(_) => Err(Failure::Fatal(FatalCause::UnknownCommand)),
-            // Queries do not go through the log, and checkpoints do not exist yet.
-            Request::Range(_) | Request::LeaseCheckpoint(_) => Err(Failure::Fatal(FatalCause::UnknownCommand)),
+            // A level that this release knows does not get here, and queries do not go through the log.
+            Request::FeatureLevelSet(_) | Request::LeaseCheckpoint(_) | Request::Range(_) => {
+                Err(Failure::Fatal(FatalCause::UnknownCommand))
+            }
             _ => {
                 let applied = auth::change(state, request)?;
                 self.metrics.set_auth_revision(state);
@@ -352,7 +401,7 @@ impl Applier {
         }
     }
 
-    fn put(&mut self, request: &PutRequest, extension: Option<&Extension>) -> Result<Applied, Failure> {
+    pub(super) fn put(&mut self, request: &PutRequest, extension: Option<&Extension>) -> Result<Applied, Failure> {
         let mut execution = Execution::begin_limited(&self.state, self.is_awaited).with_extension(extension);
         let response = execution.put(request)?;
         execution.check_quotas(&self.state, self.current_time)?;
@@ -362,13 +411,13 @@ impl Applier {
     }
 
     /// Deletes a range of any size in one revision.
-    fn delete_all(&mut self, request: &DeleteRangeRequest) -> Result<Applied, Failure> {
+    pub(super) fn delete_all(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Failure> {
         let mut write = self.state.store.write();
         let deleted = write.delete_range(&range_of_delete(request))?;
         let response = DeleteRangeResponse { header: header(write.revision()), deleted, prev_kvs: Vec::new() };
         let changes = write.end();
         self.publish(changes);
-        Ok(Applied::DeleteRange { response, memory: None, is_done: true })
+        Ok(response)
     }
 
     /// Deletes a range within the limits of one command. A range with many keys takes several commands, unless the
@@ -382,14 +431,19 @@ impl Applier {
         Ok(Applied::DeleteRange { response, memory: self.publish_and_reserve(finished)?, is_done })
     }
 
-    fn txn(&mut self, request: &TxnRequest, extension: Option<&Extension>) -> Result<Applied, Failure> {
+    /// Executes a txn. The caller must publish its changes.
+    pub(super) fn execute_txn(
+        &mut self,
+        request: &TxnRequest,
+        extension: Option<&Extension>,
+    ) -> Result<(TxnResponse, Finished), Failure> {
         let mut execution = Execution::begin_limited(&self.state, self.is_awaited).with_extension(extension);
         let (response, operations) = execution.txn(&self.state.store, request)?;
         execution.check_quotas(&self.state, self.current_time)?;
         self.grant_leases(&execution.take_leases(response.succeeded)?)?;
         let finished = execution.finish();
         self.metrics.count_txn(operations);
-        Ok(Applied::Txn(response, self.publish_and_reserve(finished)?))
+        Ok((response, finished))
     }
 
     /// Creates or takes over the leases of a command, as its last step that can fail. The backup must have them before
@@ -452,9 +506,9 @@ impl Applier {
 
     /// Publishes the changes of a command, and reserves memory for a large response. Fails if the responses that
     /// clients have not received yet take too much memory.
-    fn publish_and_reserve(
+    pub(super) fn publish_and_reserve(
         &mut self,
-        (changes, response_bytes): (Option<ChangeSet>, Option<u64>),
+        (changes, response_bytes): Finished,
     ) -> Result<Option<Reservation>, ApiError> {
         self.publish(changes);
         if !self.is_awaited || response_bytes.is_some_and(|bytes| bytes < SMALL_WRITE_RESPONSE_BYTES) {

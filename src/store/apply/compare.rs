@@ -22,22 +22,27 @@ pub(super) struct Path<'t> {
 }
 
 impl<'t> Path<'t> {
-    /// Chooses all branches. The compares see the state before the txn.
-    pub(super) fn choose(view: &View<'_>, txn: &'t TxnRequest) -> Result<Path<'t>, MvccError> {
+    /// Chooses all branches. The compares see the state before the txn. With `needs_one_compare`, one compare of
+    /// the outermost txn suffices.
+    pub(super) fn choose(view: &View<'_>, txn: &'t TxnRequest, needs_one_compare: bool) -> Result<Path<'t>, MvccError> {
         let mut path = Path::default();
-        path.descend(view, txn)?;
+        path.descend(view, txn, needs_one_compare)?;
         Ok(path)
     }
 
-    fn descend(&mut self, view: &View<'_>, txn: &'t TxnRequest) -> Result<(), MvccError> {
+    fn descend(&mut self, view: &View<'_>, txn: &'t TxnRequest, needs_one_compare: bool) -> Result<(), MvccError> {
         let mut succeeded = true;
         for compare in &txn.compare {
-            succeeded = succeeded && holds_for_keys(view, compare)?;
+            succeeded = holds_for_keys(view, compare)?;
+            let is_decided = succeeded == needs_one_compare;
+            if is_decided {
+                break;
+            }
         }
         self.succeeded.push(succeeded);
         for op in branch(txn, succeeded) {
             match &op.request {
-                Some(Request::RequestTxn(nested)) => self.descend(view, nested)?,
+                Some(Request::RequestTxn(nested)) => self.descend(view, nested, false)?,
                 operation => self.operations.extend(operation),
             }
         }

@@ -1,10 +1,10 @@
 //! The disk space that a command needs.
 
-use super::ReplicatedState;
+use super::{ReplicatedState, receipt::RECORDED_READ_BYTES_MAX};
 use crate::{
     base::proto::{
         etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op},
-        revgatepb::{ImportedChange, command::Request, follow_request::Step},
+        revgatepb::{Command, ImportedChange, command::Request, follow_request::Step},
     },
     store::{
         mvcc::KeyRange,
@@ -12,7 +12,24 @@ use crate::{
     },
 };
 
+/// Upper bound for the part of an idempotency record that each step of a write adds, in bytes.
+const STEP_RECEIPT_BYTES: u64 = 64;
+
 impl ReplicatedState {
+    /// Like [`ReplicatedState::demand`], with the record of an idempotency key.
+    pub(crate) fn command_demand(&self, command: &Command) -> Demand {
+        let Some(request) = &command.request else { return Demand::default() };
+        let record_bytes = match request {
+            _ if command.idempotency().is_none() => return self.demand(request),
+            Request::Txn(txn) => {
+                RECORDED_READ_BYTES_MAX + STEP_RECEIPT_BYTES * txn.success.len().max(txn.failure.len()) as u64
+            }
+            _ => STEP_RECEIPT_BYTES,
+        };
+        // The table's own limit leaves the reserve, so a delete with a key still counts as a delete.
+        self.demand(request) + Demand::deletes(Effect::of_put(record_bytes))
+    }
+
     /// Returns the kind of work in a command, and an upper bound for its effect on the data file.
     pub(crate) fn demand(&self, request: &Request) -> Demand {
         use Request::*;
@@ -39,8 +56,10 @@ impl ReplicatedState {
             | MemberUpdate(_)
             | MemberRemove(_)
             | ClusterMemberAttrSet(_) => Demand::default(),
-            Compaction(_) | LeaseCheckpoint(_) | Alarm(_) | FeatureLevelSet(_) | PageKeySet(_)
-            | DowngradeInfoSet(_) => Demand::default(),
+            LeaseCheckpoint(renewals) => {
+                renewals.checkpoints.iter().map(|_| Demand { effect: Effect::ROW, ..Demand::default() }).sum()
+            }
+            Compaction(_) | Alarm(_) | FeatureLevelSet(_) | PageKeySet(_) | DowngradeInfoSet(_) => Demand::default(),
             Range(_) | AuthUserGet(_) | AuthUserList(_) | AuthRoleGet(_) | AuthRoleList(_) => Demand::default(),
             Follow(follow) => follow.step.as_ref().map_or(Demand::default(), step_demand),
         }

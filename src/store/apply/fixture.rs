@@ -24,6 +24,7 @@ use crate::{
         auth::{AuthStore, SimpleTokens, Tokens},
         bolt,
         disk::Disk,
+        idempotency::IdempotencyTable,
         lease::{Lessor, StoredLeases},
         members::{Member, Members},
         mvcc::{LogPosition, MvccError, Store, StoreOptions, buckets},
@@ -55,7 +56,7 @@ pub(crate) fn open_state_with_clock(
     let options = StoreOptions { commit_interval: Duration::from_secs(3600), ..StoreOptions::default() };
     let (store, restored) = Store::open(db, None, options, metrics)?;
     let lessor = Arc::new(Lessor::new(clock.clone()));
-    let leases = StoredLeases::read(|visit| store.visit_pairs(buckets::LEASE, visit))?.unwrap();
+    let leases = StoredLeases::read(|bucket, visit| store.visit_pairs(bucket, visit))?.unwrap();
     lessor.replace(leases, || restored.lease_attachments);
     let alarms = Arc::new(Alarms::new());
     alarms.restore(&store.bucket_pairs(buckets::ALARM)?).unwrap();
@@ -78,7 +79,9 @@ pub(crate) fn open_state_with_clock(
     let pairs = |bucket| store.bucket_pairs(bucket);
     auth.restore(&pairs(buckets::AUTH)?, &pairs(buckets::AUTH_USERS)?, &pairs(buckets::AUTH_ROLES)?).unwrap();
     let hub = Hub::start(store.clone(), options, Arc::new(SystemClock::new()), metrics);
-    Ok(ReplicatedState { store, lessor, members, alarms, auth, hub })
+    let idempotency = IdempotencyTable::read(|bucket, visit| store.visit_pairs(bucket, visit))?.unwrap();
+    let idempotency = Arc::new(idempotency.into());
+    Ok(ReplicatedState { store, lessor, idempotency, members, alarms, auth, hub })
 }
 
 /// Returns a configuration for tests, with a quota in bytes and mostly etcd's defaults.

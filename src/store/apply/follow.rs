@@ -3,8 +3,6 @@
 //! Each step names the state for which it was prepared, and is refused in any other. A step of a former leader, or one
 //! that is proposed twice, therefore does no harm.
 
-use std::time::Duration;
-
 use super::{Failure, FatalCause, ReplicatedState, attach_keys};
 use crate::{
     base::{
@@ -108,9 +106,8 @@ pub(super) fn execute(
         }
         Step::TakeOver(end) if is_held && end.attempt == record.attempt && end.revision == store.revision() => {
             // Clients have renewed the leases on etcd, so the countdowns here are meaningless.
-            if lessor.is_primary() {
-                lessor.promote(Duration::ZERO);
-            }
+            lessor.restart_countdowns();
+            store.stage(Vec::from_iter(lessor.start_checkpoints()));
             store.stage(members.follow.take_over(end.revision));
             return Ok(());
         }

@@ -25,6 +25,8 @@ mod metrics;
 mod permissions;
 mod prefix_quotas;
 mod quota;
+mod receipt;
+mod recorded;
 mod reservation;
 mod snapshot;
 #[cfg(test)]
@@ -52,15 +54,17 @@ pub(crate) use self::{
     limits::{DELETED_KEYS_MAX, Work},
     permissions::{authorize_command, authorize_lease_read, authorize_lease_write, authorize_range, authorize_txn},
     quota::growth_bytes,
+    recorded::Recorded,
     reservation::{Reservation, ReservedBytes},
     snapshot::SnapshotRecords,
     txn::evaluate_read_only,
     view::range_query,
 };
 use crate::{
-    base::{error::ApiError, proto::etcdserverpb as pb},
+    base::{error::ApiError, proto::etcdserverpb as pb, sync::Mutex},
     store::{
         auth::AuthStore,
+        idempotency::IdempotencyTable,
         lease::Lessor,
         members::{Member, Members},
         mvcc::{ChangeSet, MvccError, Store},
@@ -89,6 +93,8 @@ pub(crate) enum Applied {
         /// False if the range has more keys than one command may delete. The rest takes another command.
         is_done: bool,
     },
+    /// A write with an idempotency key, with the memory reserved for a large response.
+    Recorded(Recorded, Option<Reservation>),
     /// A compaction. It takes effect for readers at once, while the physical part continues in the background.
     Compaction {
         /// The response.
@@ -101,6 +107,8 @@ pub(crate) enum Applied {
     /// A revoked lease. `None` if it has more keys than one command may delete: the lease and the other keys still
     /// exist.
     LeaseRevoke(Option<pb::LeaseRevokeResponse>),
+    /// Renewals of leases were recorded, or only the cluster time.
+    LeaseCheckpoint,
     /// Alarms that were listed, raised or disarmed.
     Alarm(pb::AlarmResponse),
     /// A membership change, with all members after it, ordered by ID.
@@ -124,6 +132,8 @@ pub(crate) struct ReplicatedState {
     pub(crate) store: Store,
     /// The leases.
     pub(crate) lessor: Arc<Lessor>,
+    /// The results of recent writes with an idempotency key.
+    pub(crate) idempotency: Arc<Mutex<IdempotencyTable>>,
     /// The members.
     pub(crate) members: Arc<Members>,
     /// The alarms.

@@ -1,4 +1,4 @@
-//! The part of a snapshot that the store does not interpret: leases, alarms, users, roles and members.
+//! The part of a snapshot that the store does not interpret: leases, idempotency keys, alarms, users, roles and members.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{Alarms, ReplicatedState};
 use crate::store::{
     auth,
+    idempotency::IdempotencyTable,
     lease::StoredLeases,
     members,
     mvcc::{Replacement, buckets},
@@ -16,6 +17,7 @@ use crate::store::{
 pub(crate) struct SnapshotRecords {
     buckets: BTreeMap<&'static [u8], Vec<(Bytes, Bytes)>>,
     leases: StoredLeases,
+    idempotency: IdempotencyTable,
     lease_attachments: Vec<(i64, Bytes)>,
 }
 
@@ -31,9 +33,11 @@ impl SnapshotRecords {
             })?;
             records.insert(bucket, pairs);
         }
-        let leases = StoredLeases::read(|visit| file.visit_pairs(buckets::LEASE, visit));
+        let leases = StoredLeases::read(|bucket, visit| file.visit_pairs(bucket, visit));
         let leases = leases.map_err(|error| error.to_string())??;
-        Ok(SnapshotRecords { buckets: records, leases, lease_attachments: file.take_lease_attachments() })
+        let idempotency = IdempotencyTable::read(|bucket, visit| file.visit_pairs(bucket, visit));
+        let idempotency = idempotency.map_err(|error| error.to_string())??;
+        Ok(SnapshotRecords { buckets: records, leases, idempotency, lease_attachments: file.take_lease_attachments() })
     }
 
     /// Replaces the state in memory with the records. If the file is not indexed, its leases follow during the switch.
@@ -46,6 +50,7 @@ impl SnapshotRecords {
             let (lessor, leases) = (Arc::clone(&state.lessor), self.leases);
             file.on_indexing(Box::new(move |build_index| lessor.replace(leases, build_index)));
         }
+        *state.idempotency.lock() = self.idempotency;
         state.alarms.restore(pairs(buckets::ALARM))?;
         state.members.restore(pairs(buckets::MEMBERS))?;
         state.members.restore_removed(pairs(buckets::MEMBERS_REMOVED))?;

@@ -13,6 +13,7 @@ use super::{
     header,
     limits::{DELETED_BYTES_MAX, DELETED_KEYS_MAX, Usage, range_of_delete},
     prefix_quotas,
+    receipt::RECORDED_READ_BYTES_MAX,
     view::{CHUNK_KEYS_MAX, View, range_query},
 };
 use crate::{
@@ -61,13 +62,16 @@ pub(crate) fn evaluate_read_only(store: &Store, txn: &TxnRequest) -> Result<TxnR
     Err(ApiError::TooManyRequests)
 }
 
+/// The changes of a command, if it has any, and the size of its response in bytes, unless that is incomplete.
+pub(super) type Finished = (Option<ChangeSet>, Option<u64>);
+
 /// Execution of one command on the keys. Dropping it without a call of [`finish`](Self::finish) discards all changes.
 pub(super) struct Execution<'s> {
     view: View<'s>,
     /// Counts pairs even if no client waits for the response, so that a command has the same outcome when it is applied
     /// again.
     usage: Usage,
-    /// True if a client waits for the response. Otherwise, the response contains no pairs.
+    /// True if a client waits for the response. Otherwise, the response contains only the pairs for a receipt.
     is_awaited: bool,
     /// Size of the response from which on its pairs are dropped, in bytes. It differs between members, so it must not
     /// change the outcome of a write.
@@ -134,9 +138,8 @@ impl<'s> Execution<'s> {
         if is_known { Ok(()) } else { Err(ApiError::LeaseNotFound) }
     }
 
-    /// Makes the changes visible. Returns them, or `None` if nothing changed, and the size of the response in bytes,
-    /// or `None` if the response is incomplete.
-    pub(super) fn finish(self) -> (Option<ChangeSet>, Option<u64>) {
+    /// Makes the changes visible.
+    pub(super) fn finish(self) -> Finished {
         let changes = match self.view {
             View::Write { txn, .. } => txn.end(),
             View::Read { .. } => None,
@@ -154,7 +157,8 @@ impl<'s> Execution<'s> {
     /// Executes a txn. Returns the response and the number of operations, without nested txns.
     pub(super) fn txn(&mut self, store: &Store, txn: &TxnRequest) -> Result<(TxnResponse, usize), Failure> {
         let revision = self.view.revision();
-        let Path { succeeded, operations } = Path::choose(&self.view, txn)?;
+        let needs_one_compare = self.extension.is_some_and(|extension| extension.needs_one_compare);
+        let Path { succeeded, operations } = Path::choose(&self.view, txn, needs_one_compare)?;
         self.check_puts(&operations)?;
         check_ranges(&operations, revision, store)?;
         let mut response = self.branch(&mut succeeded.iter(), txn)?;
@@ -194,6 +198,7 @@ impl<'s> Execution<'s> {
     /// Returns the pairs of a query, true if there are more pairs than the limit, and the number of keys in the range.
     fn pairs(&mut self, query: &RangeQuery) -> Result<(Vec<mvccpb::KeyValue>, bool, i64), Failure> {
         let (mut kvs, mut outcome) = (Vec::new(), Ok(()));
+        let has_receipt = self.extension.is_some_and(|extension| extension.idempotency.is_some());
         let (more, count) = self.view.range(query, &mut |kv| {
             // A single value may exceed the limit, if `--max-request-bytes` allows it.
             let is_first = self.usage.response_bytes() == 0;
@@ -202,7 +207,9 @@ impl<'s> Execution<'s> {
             if outcome.is_err() {
                 return ControlFlow::Break(());
             }
-            if self.is_awaited && !self.has_dropped_pairs {
+            let is_recorded =
+                has_receipt && (query.keys_only || self.usage.response_bytes() <= RECORDED_READ_BYTES_MAX);
+            if (self.is_awaited || is_recorded) && !self.has_dropped_pairs {
                 kvs.push(kv.to_owned());
             }
             ControlFlow::Continue(())

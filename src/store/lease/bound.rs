@@ -35,11 +35,12 @@ impl Lessor {
         let mut writes = Vec::with_capacity(leases.len());
         let mut added_ttls = Vec::with_capacity(added);
         for &NewLease { id, ttl_secs, owner } in leases {
-            let record = LeaseRecord { id, ttl_secs: ttl_secs.max(TTL_MIN_SECS), is_bound: true, owner };
+            let (ttl_secs, renewed_millis) = (ttl_secs.max(TTL_MIN_SECS), self.grant_millis(ttl_secs));
+            let record = LeaseRecord { id, ttl_secs, is_bound: true, owner, renewed_millis };
             if table.get(id).is_some() {
                 table.set_ttl(id, record.ttl_secs);
                 table.set_owner(id, owner);
-                writes.push(write_of(record));
+                writes.extend(table.set_renewed(id, renewed_millis).map(write_of));
             } else {
                 writes.push(self.insert(&mut table, record));
                 added_ttls.push(record.ttl_secs);

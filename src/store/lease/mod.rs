@@ -1,12 +1,14 @@
 //! Leases: their expiry, and the keys that are attached to them.
 //!
 //! Granting, revoking and attaching are replicated: the apply loop calls them in log order, so all members have the
-//! same leases. The countdown is not replicated. Only the primary (the leader) counts down, on its own monotonic clock.
+//! same leases. Only the primary (the leader) counts down, in the cluster time.
 //!
 //! This module does not access the store or the log, and never removes an expired lease by itself. The caller revokes
-//! expired leases through the log. A lease never expires before its full TTL has passed on one primary.
+//! expired leases through the log. A lease never expires before its full TTL has passed since its last renewal.
 
 mod bound;
+mod checkpoints;
+mod clock;
 mod keys;
 mod table;
 #[cfg(test)]
@@ -17,6 +19,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use prost::Message as _;
 
+pub(crate) use self::clock::{ClusterClock, LeaderTime};
 use self::table::LeaseTable;
 use crate::{
     base::{
@@ -28,7 +31,7 @@ use crate::{
         },
         proto::{
             etcdserverpb::LeaseTimeToLiveResponse,
-            revgatepb::{LeaseRecord, OwnedLease},
+            revgatepb::{ClockRecord, LeaseRecord, OwnedLease},
         },
         sync::Mutex,
     },
@@ -49,47 +52,44 @@ pub(crate) const LEASES_MAX: usize = if cfg!(test) { 10_000 } else { 1_000_000 }
 /// The lessor is shared between threads: the apply loop grants, revokes and attaches, requests renew leases and read
 /// their remaining time.
 pub(crate) struct Lessor {
-    clock: Arc<dyn Clock>,
-    pauses: Mutex<Pauses>,
+    pub(crate) cluster_clock: ClusterClock,
     table: Mutex<LeaseTable>,
 }
 
-/// The decoded records of the bucket `lease`. Each pair has an id (8 bytes, big endian) and a `leasepb.Lease`.
-pub(crate) struct StoredLeases(Vec<LeaseRecord>);
-
-impl StoredLeases {
-    /// Decodes the pairs that `visit_pairs` passes to its argument. The inner error names a damaged record.
-    pub(crate) fn read(
-        visit_pairs: impl FnOnce(&mut dyn FnMut(&[u8], &[u8])) -> Result<(), MvccError>,
-    ) -> Result<Result<StoredLeases, String>, MvccError> {
-        let mut records = Vec::new();
-        let mut damage = None;
-        visit_pairs(&mut |key, value| match decode(key, value) {
-            Ok(record) => records.push(record),
-            Err(what) => drop(damage.get_or_insert(what)),
-        })?;
-        Ok(damage.map_or(Ok(StoredLeases(records)), Err))
-    }
+/// The decoded records of the leases, and of the cluster time.
+pub(crate) struct StoredLeases {
+    leases: Vec<LeaseRecord>,
+    clock: ClockRecord,
 }
 
-/// Time during which leases do not count down.
-#[derive(Default)]
-struct Pauses {
-    /// Start of the current pause.
-    since: Option<Duration>,
-    /// Total length of the earlier pauses.
-    total: Duration,
+impl StoredLeases {
+    /// Decodes the pairs that `visit_pairs` passes on for a bucket. The inner error names a damaged record.
+    pub(crate) fn read(
+        visit_pairs: impl Fn(&[u8], &mut dyn FnMut(&[u8], &[u8])) -> Result<(), MvccError>,
+    ) -> Result<Result<StoredLeases, String>, MvccError> {
+        let (mut leases, mut clock, mut damage) = (Vec::new(), Ok(ClockRecord::default()), None);
+        visit_pairs(buckets::LEASE, &mut |key, value| match decode(key, value) {
+            Ok(record) => leases.push(record),
+            Err(what) => drop(damage.get_or_insert(what)),
+        })?;
+        visit_pairs(buckets::CLUSTER, &mut |key, value| {
+            if key == buckets::CLUSTER_TIME {
+                clock = ClockRecord::decode(value).map_err(|error| format!("record of the cluster time: {error}"));
+            }
+        })?;
+        Ok(damage.map_or(clock, Err).map(|clock| StoredLeases { leases, clock }))
+    }
 }
 
 impl Lessor {
     /// Returns the clock of the member.
     pub(crate) fn clock(&self) -> &Arc<dyn Clock> {
-        &self.clock
+        &self.cluster_clock.local
     }
 
     /// Creates a lessor without leases that is not the primary.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Lessor {
-        Lessor { clock, pauses: Mutex::default(), table: Mutex::new(LeaseTable::default()) }
+        Lessor { cluster_clock: ClusterClock::new(clock), table: Mutex::new(LeaseTable::default()) }
     }
 
     /// Replaces all leases with those in `stored`, and attaches the keys in `attachments`. The leases do not count down
@@ -103,7 +103,8 @@ impl Lessor {
     pub(crate) fn replace(&self, stored: StoredLeases, attachments: impl FnOnce() -> Vec<(i64, Bytes)>) {
         let mut table = self.table.lock();
         *table = LeaseTable::default();
-        for record in stored.0 {
+        self.cluster_clock.restore(stored.clock);
+        for record in stored.leases {
             table.insert(record, Duration::MAX);
         }
         for (id, key) in attachments() {
@@ -136,7 +137,9 @@ impl Lessor {
         }
         check_capacity(&table, 1)?;
         let ttl_secs = ttl_secs.max(TTL_MIN_SECS);
-        Ok((ttl_secs, self.insert(&mut table, LeaseRecord { id, ttl_secs, ..LeaseRecord::default() })))
+        let record =
+            LeaseRecord { id, ttl_secs, renewed_millis: self.grant_millis(ttl_secs), ..LeaseRecord::default() };
+        Ok((ttl_secs, self.insert(&mut table, record)))
     }
 
     /// Adds a lease, and starts its countdown on the primary. Returns the write that stores it.
@@ -284,34 +287,13 @@ impl Lessor {
     /// returns.
     /// Stops after the lease with which they have `keys_max` keys.
     pub(crate) fn expired(&self, leases_max: usize, keys_max: usize, retry_after: Duration) -> Vec<OwnedLease> {
-        let now = self.now();
-        self.table.lock().take_due(leases_max, keys_max, now, now + retry_after)
-    }
-
-    /// Makes this member the primary and restarts all countdowns. Every lease gets its full TTL plus `extend`.
-    pub(crate) fn promote(&self, extend: Duration) {
         let mut table = self.table.lock();
-        // The time is read under the lock. Otherwise a lease granted in between could expire before an older one.
         let now = self.now();
-        table.primary = true;
-        table.restart_all(|ttl_secs| now + secs(ttl_secs) + extend);
+        table.take_due(leases_max, keys_max, now, now + retry_after)
     }
 
-    /// Stops or continues all countdowns. Expired leases stay expired.
-    pub(crate) fn set_paused(&self, is_paused: bool) {
-        let mut pauses = self.pauses.lock();
-        let now = self.clock.monotonic();
-        if is_paused {
-            pauses.since.get_or_insert(now);
-        } else if let Some(since) = pauses.since.take() {
-            pauses.total += now - since;
-        }
-    }
-
-    /// Returns the time of the monotonic clock without the pauses.
     fn now(&self) -> Duration {
-        let pauses = self.pauses.lock();
-        pauses.since.unwrap_or_else(|| self.clock.monotonic()) - pauses.total
+        self.cluster_clock.now()
     }
 
     /// Ends the role of this member as the primary. No lease expires here any more.
@@ -319,11 +301,6 @@ impl Lessor {
         let mut table = self.table.lock();
         table.primary = false;
         table.stop_all();
-    }
-
-    /// Returns true if this member is the primary.
-    pub(crate) fn is_primary(&self) -> bool {
-        self.table.lock().primary
     }
 }
 
@@ -372,8 +349,8 @@ pub(crate) fn check_record(key: &[u8], value: &[u8]) -> Result<(), String> {
 
 /// Decodes a stored lease.
 ///
-/// With checkpoints enabled, etcd also stores a remaining TTL. It is ignored, because a promotion restores the full
-/// TTL.
+/// With checkpoints enabled, etcd also stores a remaining TTL. It is ignored, because clients may have renewed the lease
+/// on etcd since.
 fn decode(key: &[u8], value: &[u8]) -> Result<LeaseRecord, String> {
     let id = <[u8; 8]>::try_from(key)
         .map(i64::from_be_bytes)

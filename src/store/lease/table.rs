@@ -11,14 +11,14 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use super::keys::Keys;
+use super::{checkpoints::is_long, keys::Keys};
 use crate::base::{
     error::ApiError,
     memory::costs::{LEASE_BYTES, OWNER_BYTES, attachment_bytes},
     proto::revgatepb::{LeaseRecord, OwnedLease},
 };
 
-/// A time of the monotonic clock, in nanoseconds. The longest TTL takes half of the range.
+/// A cluster time, in nanoseconds. The longest TTL takes half of the range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Time(u64);
 
@@ -39,10 +39,12 @@ pub(super) struct Lease {
     /// The TTL in seconds, above one bit that is set if the lease ends with its last key.
     ttl_and_binding: i64,
     expiry: Time,
+    /// See `LeaseRecord.renewed_millis`.
+    pub(super) renewed_millis: u64,
     pub(super) keys: Keys,
 }
 
-const _: () = assert!(size_of::<Lease>() == 32, "the memory of a lease is part of the account");
+const _: () = assert!(size_of::<Lease>() == 40, "the memory of a lease is part of the account");
 
 impl Lease {
     pub(super) fn ttl_secs(&self) -> i64 {
@@ -57,7 +59,7 @@ impl Lease {
         self.ttl_and_binding & 1 == 1
     }
 
-    /// Returns the expiry on the monotonic clock. [`Duration::MAX`] means "never".
+    /// Returns the expiry in the cluster time. [`Duration::MAX`] means "never".
     pub(super) fn expiry(&self) -> Duration {
         self.expiry.duration()
     }
@@ -75,6 +77,10 @@ struct Owner {
 pub(super) struct LeaseTable {
     /// True while leases count down on this member.
     pub(super) primary: bool,
+    /// True if a renewal was recorded since this member became the primary.
+    pub(super) has_recorded_renewal: bool,
+    /// Number of the leases that keep their remaining time.
+    pub(super) long_leases: usize,
     leases: BTreeMap<i64, Lease>,
     owners: BTreeMap<i64, Owner>,
     /// The lease of each key, by the hash of the key. Only the lease stores the key itself.
@@ -136,9 +142,12 @@ impl LeaseTable {
     }
 
     /// Adds a lease. Its id must not be in use.
-    pub(super) fn insert(&mut self, LeaseRecord { id, ttl_secs, is_bound, owner }: LeaseRecord, expiry: Duration) {
-        let mut lease = Lease { ttl_and_binding: is_bound.into(), expiry: Time::of(expiry), keys: Keys::default() };
+    pub(super) fn insert(&mut self, record: LeaseRecord, expiry: Duration) {
+        let LeaseRecord { id, ttl_secs, is_bound, owner, renewed_millis } = record;
+        let mut lease =
+            Lease { ttl_and_binding: is_bound.into(), expiry: Time::of(expiry), renewed_millis, keys: Keys::default() };
         lease.set_ttl(ttl_secs);
+        self.long_leases += usize::from(is_long(ttl_secs));
         if lease.expiry < Time::NEVER {
             self.due.insert((lease.expiry, id));
         }
@@ -151,13 +160,36 @@ impl LeaseTable {
     /// Sets the TTL of a lease, or adds the lease without a countdown.
     pub(super) fn set_ttl(&mut self, id: i64, ttl_secs: i64) {
         match self.leases.get_mut(&id) {
-            Some(lease) => lease.set_ttl(ttl_secs),
+            Some(lease) => {
+                self.long_leases -= usize::from(is_long(lease.ttl_secs()));
+                self.long_leases += usize::from(is_long(ttl_secs));
+                lease.set_ttl(ttl_secs);
+            }
             None => self.insert(LeaseRecord { id, ttl_secs, ..LeaseRecord::default() }, Duration::MAX),
         }
     }
 
+    pub(super) fn last_renewal_millis(&self) -> u64 {
+        self.leases
+            .values()
+            .filter(|lease| is_long(lease.ttl_secs()))
+            .map(|lease| lease.renewed_millis)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Raises the time from which the TTL of a lease counts. Returns the record of the lease, if it exists.
+    pub(super) fn set_renewed(&mut self, id: i64, millis: u64) -> Option<LeaseRecord> {
+        let owner = self.owner_of(id);
+        let lease = self.leases.get_mut(&id)?;
+        lease.renewed_millis = lease.renewed_millis.max(millis);
+        let (ttl_secs, is_bound, renewed_millis) = (lease.ttl_secs(), lease.is_bound(), lease.renewed_millis);
+        Some(LeaseRecord { id, ttl_secs, is_bound, owner, renewed_millis })
+    }
+
     pub(super) fn remove(&mut self, id: i64) -> Result<(), ApiError> {
         let lease = self.leases.remove(&id).ok_or(ApiError::LeaseNotFound)?;
+        self.long_leases -= usize::from(is_long(lease.ttl_secs()));
         self.due.remove(&(self.retries.remove(&id).unwrap_or(lease.expiry), id));
         self.owners.remove(&id);
         for (position, key) in lease.keys.iter().enumerate() {
@@ -269,12 +301,12 @@ impl LeaseTable {
         taken
     }
 
-    /// Sets the expiry of every lease to `expiry_of(ttl_secs)`.
-    pub(super) fn restart_all(&mut self, expiry_of: impl Fn(i64) -> Duration) {
+    /// Sets the expiry of every lease to the result of `expiry_of`.
+    pub(super) fn restart_all(&mut self, expiry_of: impl Fn(&Lease) -> Duration) {
         self.due.clear();
         self.retries.clear();
         let restart = |(id, lease): (&i64, &mut Lease)| {
-            lease.expiry = Time::of(expiry_of(lease.ttl_secs()));
+            lease.expiry = Time::of(expiry_of(lease));
             (lease.expiry, *id)
         };
         self.due = self.leases.iter_mut().map(restart).collect();

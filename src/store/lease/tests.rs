@@ -17,7 +17,7 @@ const SEC: Duration = Duration::from_secs(1);
 fn primary() -> (Arc<ManualClock>, Lessor) {
     let clock = Arc::new(ManualClock::default());
     let lessor = Lessor::new(clock.clone());
-    lessor.promote(Duration::ZERO);
+    lessor.promote(1, false);
     (clock, lessor)
 }
 
@@ -26,8 +26,8 @@ fn expired(lessor: &Lessor, leases_max: usize, retry_after: Duration) -> Vec<i64
 }
 
 fn restore(lessor: &Lessor, pairs: &[(Bytes, Bytes)], attachments: Vec<(i64, Bytes)>) -> Result<(), String> {
-    let stored = StoredLeases::read(|visit| {
-        pairs.iter().for_each(|(key, value)| visit(key, value));
+    let stored = StoredLeases::read(|bucket, visit| {
+        pairs.iter().filter(|_| bucket == buckets::LEASE).for_each(|(key, value)| visit(key, value));
         Ok(())
     });
     lessor.replace(stored.unwrap()?, || attachments);
@@ -123,16 +123,14 @@ fn leases_expire_only_on_the_primary() {
     lessor.grant(1, 5).unwrap();
     lessor.demote();
     lessor.grant(2, 5).unwrap();
-    assert!(!lessor.is_primary());
     clock.advance(100 * SEC);
     assert!(expired(&lessor, 10, SEC).is_empty());
     assert_eq!(lessor.renew(1), Err(ApiError::NotLeader));
     assert_eq!(lessor.time_to_live(1, false), Err(ApiError::NotLeader));
-    lessor.promote(3 * SEC);
-    assert!(lessor.is_primary());
-    assert_eq!(lessor.time_to_live(1, false).unwrap().ttl, 8);
-    assert_eq!(lessor.time_to_live(2, false).unwrap().ttl, 8);
-    clock.advance(8 * SEC);
+    lessor.promote(2, false);
+    assert_eq!(lessor.time_to_live(1, false).unwrap().ttl, 5);
+    assert_eq!(lessor.time_to_live(2, false).unwrap().ttl, 5);
+    clock.advance(5 * SEC);
     assert_eq!(expired(&lessor, 10, SEC), [1, 2]);
 }
 
@@ -142,8 +140,9 @@ fn no_lease_expires_late_after_a_promotion() {
     for id in 1..=2500 {
         lessor.grant(id, 10).unwrap();
     }
-    lessor.promote(SEC);
-    clock.advance(11 * SEC - Duration::from_nanos(1));
+    clock.advance(SEC);
+    lessor.promote(2, true);
+    clock.advance(10 * SEC - Duration::from_nanos(1));
     assert_eq!(expired(&lessor, 5000, 100 * SEC).len(), 0);
     clock.advance(Duration::from_nanos(1));
     assert_eq!(expired(&lessor, 5000, 100 * SEC).len(), 2500);
@@ -174,8 +173,61 @@ fn restores_granted_leases() {
     assert_eq!(other.first_keys(5, 9, 9).unwrap(), (vec![key("k")], true));
     assert_eq!((other.lease_of(b"orphan"), other.lease_of(b"free")), (0, 0));
     assert_eq!(other.ids(), [-4, 5]);
-    other.promote(Duration::ZERO);
+    other.promote(1, false);
     assert_eq!(other.time_to_live(5, false).unwrap().ttl, 60);
+}
+
+#[test]
+fn a_long_lease_continues_from_its_last_record_and_a_short_one_restarts() {
+    let (clock, lessor) = primary();
+    let entry_after = |secs| {
+        clock.advance(secs * SEC);
+        lessor.cluster_clock.begin_entry(lessor.cluster_clock.read().millis);
+    };
+    let left = || [1, 2, 3].map(|id| lessor.time_to_live(id, false).unwrap().ttl);
+    entry_after(100);
+    for (id, ttl_secs) in [(1, 30), (2, 31), (3, 3_600)] {
+        lessor.grant(id, ttl_secs).unwrap();
+    }
+    entry_after(10);
+    assert_eq!(lessor.unrecorded([1, 3, 4].into_iter()), [3]);
+    lessor.record_renewal(3).unwrap();
+    assert_eq!(lessor.unrecorded([3].into_iter()), [0; 0], "the record covers the next second");
+    entry_after(11);
+    lessor.cluster_clock.record().unwrap();
+    // Neither the time since the record nor the time without a leader counts.
+    clock.advance(1_000 * SEC);
+    lessor.promote(2, true);
+    assert_eq!(left(), [30, 10, 3_590]);
+    lessor.promote(3, false);
+    assert_eq!(left(), [30, 31, 3_600], "below the feature level, no renewal is recorded");
+}
+
+#[test]
+fn a_lease_without_a_record_counts_from_the_start_of_the_records() {
+    let (clock, lessor) = primary();
+    lessor.grant(1, 100).unwrap();
+    clock.advance(5_000 * SEC);
+    lessor.cluster_clock.begin_entry(5_000_000);
+    lessor.start_checkpoints().unwrap();
+    lessor.cluster_clock.begin_entry(5_040_000);
+    lessor.cluster_clock.record().unwrap();
+    lessor.promote(2, true);
+    assert_eq!(lessor.time_to_live(1, false).unwrap().ttl, 60);
+}
+
+#[test]
+fn the_time_of_a_restored_store_continues_from_its_newest_lease() {
+    let (_, lessor) = primary();
+    let grant_at = |(id, millis)| {
+        lessor.cluster_clock.begin_entry(millis);
+        let write = lessor.grant(id, 3_600).unwrap().1;
+        (write.key, write.value.unwrap())
+    };
+    let (stored, restored) = ([(1, 1_000_000), (2, 1_602_000)].map(grant_at), primary().1);
+    restore(&restored, &stored, Vec::new()).unwrap();
+    restored.promote(1, true);
+    assert_eq!([1, 2].map(|id| restored.time_to_live(id, false).unwrap().ttl), [3_000, 3_600]);
 }
 
 #[test]

@@ -26,6 +26,8 @@ const STREAMS_PER_CONNECTION: usize = 4;
 const STREAMS_MIN: usize = 10_000;
 /// Name of the limit at which the member closes connections for their memory.
 const CONNECTIONS_LIMIT: &str = "connections";
+/// Name of the limit of the table of idempotency keys.
+pub(crate) const IDEMPOTENCY_LIMIT: &str = "idempotency_bytes";
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// The shared limits of one member, and the record of their refusals.

@@ -6,7 +6,7 @@ use super::Members;
 use crate::store::mvcc::{BucketWrite, LogPosition, buckets};
 
 /// Highest feature level of this version. A cluster uses a level only after all members support it.
-pub(crate) const FEATURE_LEVEL: u64 = 11;
+pub(crate) const FEATURE_LEVEL: u64 = 12;
 
 /// Feature level of the previous release. Every peer must support it, and a store rises to it before it takes a write.
 pub(crate) const FEATURE_LEVEL_MIN: u64 = 10;
@@ -30,6 +30,8 @@ pub(crate) enum Feature {
     Compression,
     /// Jumps of the revision, and the record of a store that compacts by default.
     Beginnings,
+    /// The cluster time, and what counts in it: the remaining time of leases, and the records of idempotency keys.
+    ClusterTime,
 }
 
 impl Feature {
@@ -43,6 +45,7 @@ impl Feature {
             Feature::Extensions => 9,
             Feature::Compression => 10,
             Feature::Beginnings => 11,
+            Feature::ClusterTime => 12,
         }
     }
 }

@@ -25,6 +25,8 @@ pub(crate) const AUTH_ROLES: &[u8] = b"authRoles";
 pub(crate) const CHECKSUMS: &[u8] = b"revgateChecksums";
 /// Times and authors of revisions. etcd ignores this bucket.
 pub(crate) const STAMPS: &[u8] = b"revgateStamps";
+/// Results of the writes with an idempotency key. Each pair has its own checksum. etcd ignores this bucket.
+pub(crate) const IDEMPOTENCY: &[u8] = b"revgateIdempotency";
 
 /// All buckets of etcd. Opening a file creates the missing ones.
 pub(crate) const ALL: [&[u8]; 10] =
@@ -49,6 +51,9 @@ pub(crate) const FOLLOWING: &[u8] = b"revgateFollowing";
 
 /// Key of the feature level in the bucket `cluster`.
 pub(crate) const FEATURE_LEVEL: &[u8] = b"revgateFeatureLevel";
+
+/// Key of the cluster time in the bucket `cluster`.
+pub(crate) const CLUSTER_TIME: &[u8] = b"revgateClusterTime";
 
 /// Key of the sources of the times of revisions, in the bucket `meta`.
 pub(super) const SPANS: &[u8] = b"revgateSpans";

@@ -27,7 +27,7 @@ const REQUESTS: [(&str, &str); 8] = [
 ];
 
 /// Headers, with the status for each of [`REQUESTS`].
-const HEADERS: [(&str, [u16; 8]); 29] = [
+const HEADERS: [(&str, [u16; 8]); 30] = [
     ("Accept: */*", [200; 8]),
     ("If-Match: {rev}", [200, 200, 200, 200, 400, 400, 400, 200]),
     ("If-Match: W/\"{rev}\"", [200, 200, 200, 200, 400, 400, 400, 200]),
@@ -52,7 +52,8 @@ const HEADERS: [(&str, [u16; 8]); 29] = [
     ("Repr-Digest: sha-512=:AAAA:", [400; 8]),
     ("Digest: crc32c=AAAA", [400; 8]),
     ("X-HTTP-Method-Override: GET", [400; 8]),
-    ("Idempotency-Key: 7", [200, 200, 400, 400, 200, 400, 200, 200]),
+    ("Idempotency-Key: {rev}", [200, 200, 200, 400, 200, 200, 400, 400]),
+    ("Idempotency-Key: \"\"", [400; 8]),
     ("Grpc-Timeout: -1S", [504; 8]),
     ("Grpc-Timeout: 1n", [504; 8]),
     ("Grpc-Timeout: soon", [400; 8]),

@@ -195,8 +195,9 @@ fn responses(
 
 /// Returns false for the errors of gRPC's health service, of the plain API, which has its own form, and of peers.
 pub(super) fn reaches_json_clients(error: &ApiError) -> bool {
-    use ApiError::{Forbidden, MemberRemoved, NotANumber, Overflow, Replaced, UnknownService};
-    !matches!(error, UnknownService | Forbidden(_) | NotANumber(_) | Overflow(_) | Replaced | MemberRemoved)
+    use ApiError::*;
+    !matches!(error, IdempotencyMismatch | IdempotencyTableFull | RequestExpired)
+        && !matches!(error, UnknownService | Forbidden(_) | NotANumber(_) | Overflow(_) | Replaced | MemberRemoved)
 }
 
 /// Returns all errors by HTTP status. Errors with a variable text have a realistic example.

@@ -15,7 +15,7 @@ use crate::{
         proto::revgatepb::{Beginning, Command, Extension, command::Request},
     },
     cluster::consensus::types::{Entry, Membership, Payload, ProposalBatch, Vote, log_id_of},
-    store::{members::Feature, mvcc::LogPosition},
+    store::{members::FEATURE_LEVEL, mvcc::LogPosition},
 };
 
 /// Number of terms that a recovery skips. The lost members may have used terms that this member has never seen.
@@ -40,7 +40,7 @@ pub(in crate::cluster::consensus) async fn force_single_voter(
     let term = log.read_vote().await?.map_or(last.term, |vote| vote.leader_id.term) + SKIPPED_TERMS;
     log.save_vote(&Vote::new(term, member_id)).await?;
     let membership = Payload::Membership(Membership::new_with_defaults(vec![[member_id].into()], []));
-    let jump = Payload::Normal(ProposalBatch::new(&[jump_command().encode_to_vec()], Vec::new(), Some(now)));
+    let jump = Payload::Normal(ProposalBatch::new(&[jump_command().encode_to_vec()], Vec::new(), Some(now.into())));
     let entries = [membership, jump].into_iter().zip(last.index + 1..);
     let entries =
         entries.filter_map(|(payload, index)| Some(Entry { log_id: log_id_of(LogPosition { term, index })?, payload }));
@@ -53,7 +53,7 @@ pub(in crate::cluster::consensus) async fn force_single_voter(
 }
 
 fn jump_command() -> Command {
-    let request = Some(Request::FeatureLevelSet(Feature::Beginnings.level()));
+    let request = Some(Request::FeatureLevelSet(FEATURE_LEVEL));
     let extension = Some(Box::new(Extension::of_beginning(Beginning::Forced)));
     Command { request, extension, ..Command::default() }
 }

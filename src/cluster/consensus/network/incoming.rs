@@ -93,8 +93,7 @@ impl Consensus {
             return Err(ApiError::NotLeader);
         }
         let malformed = |error: io::Error| ApiError::Malformed(error.to_string());
-        let batch = ProposalBatch::decode_forwarded(&batch, self.inner.member.leadership.timekeeper.now())
-            .map_err(malformed)?;
+        let batch = ProposalBatch::decode_forwarded(&batch, self.inner.member.leadership.now()).map_err(malformed)?;
         let mut demands = Vec::new();
         for command in &batch.commands().map_err(malformed)? {
             // A command of a newer version would stop this member when it is applied.

@@ -53,12 +53,12 @@ fn the_decoder_of_earlier_releases_fails_on_a_compressed_command() {
 #[test]
 fn a_batch_beyond_the_bound_or_with_a_damaged_command_is_refused() {
     let large = stored(&"x".repeat(7 << 20));
-    assert!(received(&vec![large.clone(); 2]).is_ok_and(|batch| batch.requests().is_ok()));
+    assert!(received(&vec![large.clone(); 2]).is_ok_and(|batch| batch.shared_commands().is_ok()));
     assert!(received(&vec![large.clone(); 3]).unwrap_err().to_string().contains("are allowed"));
     let (mut damaged, malformed) = (large, Compressor::default().compress(&[0xff; 5_000]).unwrap());
     *damaged.last_mut().unwrap() ^= 1;
     for command in [damaged, malformed] {
         let batch = received(&[command]).unwrap();
-        assert!(batch.requests().is_err() && batch.commands().is_err());
+        assert!(batch.shared_commands().is_err() && batch.commands().is_err());
     }
 }

@@ -23,6 +23,8 @@ use crate::{
         metrics::Metrics,
         proto::revgatepb::{Command, command::Request},
     },
+    cluster::consensus::proposal_time::ProposalTime,
+    store::lease::LeaderTime,
     store::{
         apply::fixture::{command, put},
         mvcc::LogPosition,
@@ -114,6 +116,8 @@ fn a_forwarded_batch_gets_the_time_of_the_leader() {
     let commands = [command(put("a", "1"))];
     let follower = SourcedTime { millis: 9_000, source: TimeSource { id: 1, refuted: 1, ..Default::default() } };
     let leader = SourcedTime { millis: 7, source: TimeSource { id: 2, ..Default::default() } };
+    let follower = ProposalTime { wall: follower, cluster: LeaderTime { term: 2, millis: 50 } };
+    let leader = ProposalTime { wall: leader, cluster: LeaderTime { term: 3, millis: 20 } };
     let sent = ProposalBatch::new(&[commands[0].encode_to_vec()], Vec::new(), Some(follower));
     assert_eq!(ProposalBatch::decode(sent.encoded().clone()).unwrap().time(), Some(follower));
     let logged = ProposalBatch::decode_forwarded(sent.encoded(), leader).unwrap();
@@ -239,7 +243,7 @@ async fn a_full_queue_rejects_requests() {
 #[test]
 fn a_batch_is_encoded_into_a_buffer_of_its_size() {
     let time = SourcedTime { millis: 1_800_000_000_000, source: TimeSource::default() };
-    let batch = ProposalBatch::new(&[vec![7; 1_000]], Vec::new(), Some(time));
+    let batch = ProposalBatch::new(&[vec![7; 1_000]], Vec::new(), Some(time.into()));
     let encoded = batch.encoded().clone();
     drop(batch);
     // The log keeps this buffer, and counts only its length.

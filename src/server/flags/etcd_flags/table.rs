@@ -3,7 +3,7 @@
 use super::Class::{self, AlwaysOn, FeatureGates, Harmless, Refused, RefusedAtFirstStart, Works};
 
 pub(super) const ALWAYS_COMPARED: &str = "members always compare their data, at each start and every 5 seconds";
-const NO_CHECKPOINTS: &str = "leases get their full TTL again after a restart or a change of the leader";
+pub(super) const ALWAYS_CHECKPOINTED: &str = "leases always keep their remaining time";
 const NO_PAUSE: &str = "a member keeps serving while it reclaims space";
 const NO_BUFFER: &str = "the data file has no such buffer";
 const SOURCE_ADDRESS: &str = "connections to peers use the source address that the host's routes select";
@@ -87,7 +87,7 @@ pub(super) const FLAGS: &[(Class, &str)] = &[
     ),
     (Harmless(NO_PAUSE), "stop-grpc-service-on-defrag"),
     (AlwaysOn(ALWAYS_COMPARED), "compact-hash-check-enabled initial-corrupt-check"),
-    (Harmless(NO_CHECKPOINTS), "enable-lease-checkpoint enable-lease-checkpoint-persist"),
+    (AlwaysOn(ALWAYS_CHECKPOINTED), "enable-lease-checkpoint enable-lease-checkpoint-persist"),
     (
         Harmless("logs are set by --log-level, --log-format and --log-outputs"),
         "debug disable-log-sampling log-package-levels logger",
@@ -103,7 +103,7 @@ pub(super) const FLAGS: &[(Class, &str)] = &[
 /// Names of feature gates, and the reason why they have no effect.
 pub(super) const FEATURE_GATES: [(&str, &str); 8] = [
     ("CompactHashCheck InitialCorruptCheck", ALWAYS_COMPARED),
-    ("LeaseCheckpoint LeaseCheckpointPersist", NO_CHECKPOINTS),
+    ("LeaseCheckpoint LeaseCheckpointPersist", ALWAYS_CHECKPOINTED),
     ("StopGRPCServiceOnDefrag", NO_PAUSE),
     ("TxnModeWriteWithSharedBuffer", NO_BUFFER),
     ("SetMemberLocalAddr", SOURCE_ADDRESS),

@@ -96,13 +96,13 @@ fn a_refused_flag_is_accepted_when_it_is_off() {
 
 #[test]
 fn each_feature_gate_has_a_reason_and_an_unknown_one_is_refused() {
-    let Verdict::Ignore(reasons) =
-        Class::FeatureGates.verdict("InitialCorruptCheck=false, CompactHashCheck=true, LeaseCheckpoint=False,")
-    else {
+    let Verdict::Ignore(reasons) = Class::FeatureGates.verdict(
+        "InitialCorruptCheck=false, CompactHashCheck=true, LeaseCheckpoint=False, LeaseCheckpointPersist=true,",
+    ) else {
         panic!("refused");
     };
     assert_eq!(reasons.len(), 2);
-    assert!(reasons[1].starts_with("LeaseCheckpoint: leases get their full TTL"), "{reasons:?}");
+    assert!(reasons[1].starts_with("LeaseCheckpoint: leases always keep"), "{reasons:?}");
     for value in ["EncryptAtRest=true", "LeaseCheckpoint", "LeaseCheckpoint=maybe"] {
         assert!(matches!(Class::FeatureGates.verdict(value), Verdict::Refuse(_)), "{value}");
     }

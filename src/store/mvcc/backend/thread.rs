@@ -339,6 +339,9 @@ impl BackendThread {
         // The sort is stable, so the newest write of each key comes first, and stays.
         writes.sort_by_key(|(name, _)| *name);
         writes.dedup_by_key(|(name, _)| *name);
+        if writes.iter().any(|((bucket, _), _)| *bucket == buckets::IDEMPOTENCY) {
+            tx.append_to(buckets::IDEMPOTENCY)?;
+        }
         for ((bucket, key), value) in writes {
             tx.write(bucket, key, value.as_deref())?;
         }

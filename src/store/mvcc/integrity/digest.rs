@@ -90,6 +90,8 @@ impl Digests {
         let value = match bucket {
             // It contains the progress of this member.
             buckets::META => return,
+            // Members of 1.2 skip this bucket in a restored file.
+            buckets::IDEMPOTENCY => return,
             // Each initial member copies the records from its own flags, which may list URLs in another order.
             buckets::MEMBERS => value.map(|_| &[][..]),
             _ => value,

@@ -110,7 +110,7 @@ pub(crate) fn misnamed_bucket(tx: &bolt::ReadTx) -> Result<Option<(u64, String)>
         }
         if buckets::ALL.contains(&bucket) {
             found.push(bucket);
-        } else if ![buckets::CHECKSUMS, buckets::STAMPS].contains(&bucket) {
+        } else if ![buckets::CHECKSUMS, buckets::STAMPS, buckets::IDEMPOTENCY].contains(&bucket) {
             unknown = Some((page, format!("bucket {shown} is unknown")));
         }
         name = cursor.next()?;

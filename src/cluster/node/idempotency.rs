@@ -1,0 +1,114 @@
+//! Proposes writes with an idempotency key, within the limit that this member has for their records.
+
+use std::sync::atomic::Ordering;
+
+use super::{
+    Caller, Core, UnaryResponse, WorkKind,
+    space_rule::{Limit, Space},
+    wrong_outcome,
+};
+use crate::{
+    base::{
+        error::ApiError,
+        proto::revgatepb::{Extension, Idempotency, command::Request},
+    },
+    store::{
+        apply::{self, Applied, Recorded},
+        limits::IDEMPOTENCY_LIMIT,
+        members::Feature,
+    },
+};
+
+/// The table may take `1 / MEMORY_SHARE` of the memory for keys, and `1 / SPACE_SHARE` of the quota and of the disk.
+const MEMORY_SHARE: u64 = 5;
+const SPACE_SHARE: u64 = 8;
+/// Size that the table may have even in a full store, whose way out is a delete, in bytes.
+pub(super) const TABLE_BYTES_MIN: u64 = 256 << 10;
+
+impl Core {
+    /// Fails unless commands may have an idempotency key.
+    pub(crate) async fn require_idempotency(&self, caller: &Caller) -> Result<(), ApiError> {
+        if self.has_extensions() && self.members.allows(Feature::ClusterTime) {
+            return Ok(());
+        }
+        // This member may not have applied the takeover or the rise, and a new store rises with its first write.
+        Box::pin(self.confirm(WorkKind::Write)).await?;
+        self.require_user(caller)?;
+        if !self.has_extensions() {
+            return Err(ApiError::IdempotencyUnsupported("while the cluster follows an etcd".into()));
+        }
+        Box::pin(self.reach_min_level()).await?;
+        if self.members.allows(Feature::ClusterTime) {
+            return Ok(());
+        }
+        Err(ApiError::IdempotencyUnsupported("until the upgrade has ended: see revgate status".into()))
+    }
+
+    /// Returns a cluster time that is not later than the real one, in milliseconds.
+    pub(crate) fn recorded_cluster_millis(&self) -> u64 {
+        self.state.lessor.cluster_clock.recorded_millis()
+    }
+
+    /// Returns the limit of the table, in bytes.
+    pub(crate) fn idempotency_bytes_max(&self) -> u64 {
+        self.idempotency_bytes_max.load(Ordering::Relaxed)
+    }
+
+    /// Derives the limit of the table from those of the store, and publishes it.
+    pub(super) fn update_idempotency_limit(&self) {
+        let table_bytes = self.state.idempotency.lock().bytes();
+        let bytes_max_within = |Space { limit, bytes_max, size, .. }: Space| {
+            let share = if limit == Limit::Memory { MEMORY_SHARE } else { SPACE_SHARE };
+            let kept_bytes = if self.compacts_before_full() { size.live } else { size.used };
+            // The table leaves half of the free space, so that it never causes the refusal of other writes.
+            let free_bytes = bytes_max.saturating_sub(kept_bytes.saturating_sub(table_bytes));
+            (bytes_max / share).min(free_bytes / 2)
+        };
+        let bytes_max = self.spaces(0, 0).into_iter().map(bytes_max_within).min().unwrap_or(0).max(TABLE_BYTES_MIN);
+        self.idempotency_bytes_max.store(bytes_max, Ordering::Relaxed);
+        self.metrics.limit_used.with_label_values(&[IDEMPOTENCY_LIMIT]).set(table_bytes.cast_signed());
+        self.metrics.limit_max.with_label_values(&[IDEMPOTENCY_LIMIT]).set(bytes_max.cast_signed());
+    }
+
+    /// Proposes a write whose extension has an idempotency key.
+    pub(crate) async fn propose_recorded(
+        &self,
+        caller: &Caller,
+        request: &Request,
+        extension: &Extension,
+    ) -> Result<UnaryResponse<Recorded>, ApiError> {
+        let outcome = match self.propose_with(caller, request.clone(), Some(extension)).await {
+            Ok(UnaryResponse { response: Applied::Recorded(response, memory), stages, .. }) => {
+                UnaryResponse { response, stages, memory }
+            }
+            Ok(_) => return Err(wrong_outcome("write with an idempotency key")),
+            // The first attempt may itself have filled the limit that refuses this one.
+            Err(error) => match extension.idempotency.as_ref().filter(|_| is_limit(&error)) {
+                Some(idempotency) => self.find_record(caller, request, idempotency).await?.ok_or(error)?.into(),
+                None => return Err(error),
+            },
+        };
+        if outcome.response.is_replayed {
+            self.metrics.idempotent_replays.inc();
+        }
+        Ok(outcome)
+    }
+
+    /// Looks for the record of a write without a log entry.
+    async fn find_record(
+        &self,
+        caller: &Caller,
+        request: &Request,
+        idempotency: &Idempotency,
+    ) -> Result<Option<Recorded>, ApiError> {
+        let state = Box::pin(self.ensure_linearizable()).await?;
+        apply::authorize_command(state, &self.identify(caller)?, request)?;
+        Ok(state.idempotency.lock().find(idempotency)?.map(Recorded::replay))
+    }
+}
+
+/// Returns true for the refusals that depend on the size of the store, and can precede the proposal.
+fn is_limit(error: &ApiError) -> bool {
+    use ApiError::*;
+    matches!(error, NoSpace | DiskFull(_) | QuotaExceeded(_) | RateExceeded(_) | LimitExceeded(_))
+}
