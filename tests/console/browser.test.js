@@ -1,6 +1,7 @@
 // Runs all scenarios in one process, so that they share one browser.
 import "./scenarios/keys.js";
 import "./scenarios/writes.js";
+import "./scenarios/repeats.js";
 import "./scenarios/undo.js";
 import "./scenarios/times.js";
 import "./scenarios/values.js";

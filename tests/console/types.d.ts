@@ -391,6 +391,9 @@ type Empty = (title: string, text: unknown, action?: unknown) => unknown;
 type Limited = <T>(items: T[], view: (item: T) => unknown) => unknown;
 type Download = (name: string, data: BlobPart) => void;
 type Send = (url: string, init: RequestInit) => Promise<any>;
+type SendWithLogin = (url: string, init: RequestInit, transmit?: Send) => Promise<any>;
+/** `isSent` is true after a temporary failure, and `mayHaveWritten` after one that was not the member's refusal. */
+type Unsettled = { id: string; key: string; expiry: number; isSent?: boolean; mayHaveWritten?: boolean } | null;
 type Curl = (url: string, body?: object) => string;
 type CurlPut = (url: string, headers: Record<string, string>, value: Bytes) => string;
 type PutOf = (draft: Draft, key: Bytes, base: Entry | null) => { url: string; headers: Record<string, string>; value: Bytes };

@@ -25,7 +25,7 @@ centralScenario("the undo of an upload lists later changes, and can skip them", 
   assert.deepEqual(await member.content(), { changed: "theirs", created: "theirs", quiet: "old" });
 });
 
-scenario("the undo of a restore overwrites only the later changes that it has listed", {}, async ({ member, open }) => {
+scenario("the undo of a restore overwrites only the later changes that it has listed", { failures: /412/ }, async ({ member, open }) => {
   await member.put("a", "old");
   for (const key of ["a", "b"]) await member.put(key, "new");
   const tab = await open("keys/");
@@ -47,14 +47,14 @@ scenario("the undo of a restore overwrites only the later changes that it has li
   assert.deepEqual(await member.content(), { a: "new", b: "new" });
 });
 
-scenario("an interrupted undo can be repeated", { failures: /net::/ }, async ({ member, open }) => {
+scenario("an interrupted undo can be repeated", { failures: /507/ }, async ({ member, open }) => {
   await member.fill(200, i => [`${i}`, "old"]);
   const content = await member.content();
   const tab = await open("keys/");
   await upload(tab, Object.fromEntries(Object.keys(content).map(key => [key, "mine"])));
   let writes = 0;
-  await tab.page.route("**/v3/kv/txn", route =>
-    route.request().postDataJSON().compare && ++writes === 2 ? route.abort() : route.fallback());
+  const full = { status: 507, json: { code: "no_space", detail: "The disk is full." } };
+  await tab.page.route(/idempotency_ttl/, route => ++writes === 2 ? route.fulfill(full) : route.fallback());
   await tab.click("Undo", "Undo your changes");
   await tab.sees("Stopped after 128 of 200 keys");
   await tab.click("Cancel", "Undo");

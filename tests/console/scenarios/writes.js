@@ -172,7 +172,7 @@ scenario("a folder of 300 keys is deleted and restored", {}, async ({ member, op
   assert.deepEqual(await member.content(), content);
 });
 
-centralScenario("a change after the preview stops a delete and a restore", {}, async ({ member, open }) => {
+centralScenario("a change after the preview stops a delete and a restore", { failures: /412/ }, async ({ member, open }) => {
   await member.call("lease/grant", { ID: LEASE, TTL: 3600 });
   await member.put("app/lock", "", LEASE);
   const revision = await member.put("app/a", "1");
@@ -298,13 +298,13 @@ scenario("the undo of a folder delete keeps later writes", {}, async ({ member, 
   assert.deepEqual(await member.content(), { "app/a": "old", "app/b": "new", "app/c": "new" });
 });
 
-scenario("a write that fails after its dialog was closed is reported", {}, async ({ member, open }) => {
+scenario("a write that fails after its dialog was closed is reported", { failures: /412/ }, async ({ member, open }) => {
   for (const value of ["one", "two"]) await member.put("key", value);
   const tab = await open("keys/key");
   let release;
   const released = new Promise(resolve => release = resolve);
-  await tab.page.route("**/v3/kv/txn", async route => {
-    if (route.request().postDataJSON().compare) await released;
+  await tab.page.route(/idempotency_ttl/, async route => {
+    await released;
     await route.continue();
   });
   await tab.click("History", "Undo this change…", "Undo the change");

@@ -8,6 +8,12 @@ const FLOOD_BACKLOG_REVISIONS = 20;
 /** A connection that takes longer counts as failed. */
 const CONNECT_MS_MAX = 8000;
 const SECOND_PROBE_MS_MAX = 2000;
+const WRITE_MS_MAX = 30_000;
+/** Time for the first attempt of a write. It doubles after each timeout, because the upload may be slow. */
+const ATTEMPT_MS = 5000;
+const RETRY_MS = 500;
+/** The store records a result for 10 minutes. A later attempt could arrive after that time. */
+const KEY_MS_MAX = 540_000;
 
 /** @type {Session} */
 export const session = { user: sessionStorage.user ?? "", token: sessionStorage.token ?? "" };
@@ -34,7 +40,7 @@ export function abortReads() {
 	commands.clear();
 }
 
-/** Sends a request once. Errors have the `status` of the response, and with 410 the `oldest` revision. @type {Send} */
+/** Sends a request once. Errors have its `status` and `code`, and with 410 the `oldest` revision. @type {Send} */
 async function send(url, init) {
 	// On plain HTTP, status 401 would otherwise open the browser's own password dialog.
 	const credentials = isSecureContext ? "same-origin" : "omit";
@@ -50,19 +56,19 @@ async function send(url, init) {
 	if (response.ok && !type.includes("json")) return null;
 	const text = await response.text();
 	if (response.ok) return JSON.parse(text, /[?&]decode/.test(url) ? exact : undefined);
-	const { detail, message = text, compact_revision: oldest } = text.startsWith("{") ? JSON.parse(text) : {};
+	const { detail, message = text, code, compact_revision: oldest } = text.startsWith("{") ? JSON.parse(text) : {};
 	const reason = (detail ?? message).replace("etcdserver: ", "")
 		.replace(/^mvcc: .*compacted.*/, "A compaction has removed this part of the history.");
-	throw Object.assign(new Error(reason), { status: response.status, oldest });
+	throw Object.assign(new Error(reason), { status: response.status, code, oldest });
 }
 
-/** Sends a request, and repeats it after a login if necessary. @type {Send} */
-export async function request(url, init) {
+/** Sends a request, and repeats it after a login if necessary. @type {SendWithLogin} */
+export async function request(url, init, transmit = send) {
 	for (;;) {
 		const { token } = session;
 		try {
 			const headers = { ...init.headers, ...token && { Authorization: token } };
-			const response = await send(url, { ...init, headers });
+			const response = await transmit(url, { ...init, headers });
 			hasData = true;
 			return response;
 		} catch (error) {
@@ -74,6 +80,55 @@ export async function request(url, init) {
 			startConnecting();
 		}
 	}
+}
+
+/** The last write of keys, until its outcome is known. The same write goes on with its key. @type {Unsettled} */
+let unsettled = null;
+
+/** Sends a write of /kv with an idempotency key, and repeats it until the timeout. @type {Send} */
+export function writeOnce(url, init) {
+	const id = JSON.stringify([url, init.headers, String(init.body)]);
+	if (unsettled?.id !== id || Date.now() > unsettled.expiry) {
+		// `crypto.randomUUID` is missing on pages without TLS.
+		unsettled = { id, key: crypto.getRandomValues(new Uint32Array(4)).join("-"), expiry: Date.now() + KEY_MS_MAX };
+	}
+	const own = unsettled;
+	const settle = () => unsettled = unsettled === own ? null : unsettled;
+	// A member of version 1.2 ignores the header, but refuses this parameter.
+	const keyedUrl = `${url}${url.includes("?") ? "&" : "?"}idempotency_ttl=10m`;
+	return request(url, init, async (_, plain) => {
+		if (!own.isSent) own.expiry = Date.now() + KEY_MS_MAX;
+		const deadline = Math.min(Date.now() + WRITE_MS_MAX, own.expiry);
+		const headers = { ...plain.headers, "Idempotency-Key": own.key };
+		let reason = "";
+		for (let ms = ATTEMPT_MS, left; (left = deadline - Date.now()) > 0;) {
+			try {
+				const result = await send(keyedUrl, { ...plain, headers, signal: AbortSignal.timeout(Math.min(ms, left)) });
+				if (!result?.revision) throw new Error("The response is not one of the member.");
+				settle();
+				return result;
+			} catch (error) {
+				const { status, code, message, name } = error;
+				if (status === 401) throw error;
+				const isUnsupported = code === "idempotency_unsupported"
+					|| code === "bad_request" && /idempotency_ttl|idempotency-key/.test(message);
+				const isRecorded = ["changed", "not_found"].includes(code);
+				if (isUnsupported || isRecorded) settle();
+				if (isUnsupported && !own.mayHaveWritten) return send(url, plain);
+				const isFinal = status < 500 || status === 507;
+				if (isRecorded || isFinal && !own.isSent) throw error;
+				reason = name === "TimeoutError" ? "The member did not respond." : message;
+				if (isFinal) break;
+				// Even before a 503, the browser may have sent the request once more.
+				own.isSent = true;
+				own.mayHaveWritten ||= code !== "unavailable";
+				if (name === "TimeoutError") ms *= 2;
+			}
+			await new Promise(resolve => setTimeout(resolve, RETRY_MS));
+		}
+		const advice = unsettled === own && Date.now() < own.expiry ? " Confirm again: it takes effect only once." : "";
+		throw new Error(`The write may or may not have happened.${advice} ${reason}`);
+	});
 }
 
 /** @param {object} body */

@@ -1,5 +1,5 @@
 // The editor. A draft keeps the entry that it started from, so that saving detects changes by other clients.
-import { curlPut, request, tolerate } from "./api.js";
+import { curlPut, tolerate, writeOnce } from "./api.js";
 import { nameView } from "./bidi.js";
 import { duration, fromEditable, isJson, label, number, toArray, toBytes, toEditable } from "./format.js";
 import { here, link, navigate, redraw, route } from "./state.js";
@@ -45,7 +45,7 @@ export function draftCommands() {
 /** @type {Save} */
 async function save(draft, key, base = draft.base) {
 	const { url, headers, value } = putOf(draft, key, base);
-	const saved = await request(url, { method: "PUT", headers, body: toArray(value) }).catch(error => {
+	const saved = await writeOnce(url, { method: "PUT", headers, body: toArray(value) }).catch(error => {
 		error.message = error.message.replace("The parameter 'ttl'", "The TTL");
 		return tolerate(412)(error);
 	});

@@ -1,5 +1,5 @@
 // Restore, upload, download and delete. Each write has a preview, and fails if a key has changed since then.
-import { read, write } from "./api.js";
+import { read, write, writeOnce } from "./api.js";
 import { nameView } from "./bidi.js";
 import { summary } from "./diff.js";
 import { label, leaseText, number, plural, toText } from "./format.js";
@@ -33,15 +33,34 @@ function firstBatch(steps) {
 
 /** Writes the steps in one transaction, and returns its revision. @param {Step[]} steps */
 async function applyBatch(steps) {
+	// On /kv, such a name would stand for all keys of a folder.
+	if (steps.some(({ key }) => key.endsWith("/"))) return applyOnV3(steps);
+	const body = JSON.stringify({
+		if: steps.map(({ key, from }) => ({ key64: btoa(key), revision: from?.revision ?? 0 })),
+		do: steps.map(({ key, to }) => to
+			? { put: "", key64: btoa(key), value64: btoa(to.value), lease: to.lease || undefined }
+			: { delete: "", key64: btoa(key) }),
+	});
+	const { revision } = await writeOnce("/kv", { method: "POST", body }).catch(async error => {
+		throw error.status === 412 ? await staleError(steps) : error;
+	});
+	return revision;
+}
+
+/** Like `applyBatch`, in one attempt: /v3 has no idempotency keys. @param {Step[]} steps */
+async function applyOnV3(steps) {
 	const { succeeded, header } = await write("/v3/kv/txn", {
 		compare: steps.map(({ key, from }) => ({ key: btoa(key), target: "MOD", mod_revision: from?.revision ?? 0 })),
 		success: steps.map(({ key, to }) => to
 			? { request_put: { key: btoa(key), value: btoa(to.value), lease: to.lease } }
 			: { request_delete_range: { key: btoa(key) } }),
 	});
-	if (!succeeded) throw new Error(await staleText(steps).catch(() => STALE_PREVIEW));
+	if (!succeeded) throw await staleError(steps);
 	return Number(header.revision);
 }
+
+/** @param {Step[]} steps */
+const staleError = async steps => new Error(await staleText(steps).catch(() => STALE_PREVIEW));
 
 /** Names the keys that have changed since the preview. @param {Step[]} steps */
 async function staleText(steps) {
