@@ -17,6 +17,7 @@ use hyper::{
     body::Incoming,
     client::conn::http1,
     header::{AUTHORIZATION, CONTENT_TYPE, HOST},
+    http::response::Parts,
 };
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -50,7 +51,7 @@ const BUFFERED_RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// Part of a page that an error shows, in bytes.
 const SHOWN_PAGE_BYTES_MAX: usize = 1_000;
 /// Maximum time to wait for a member before the request is sent to the next one.
-const FAILOVER_MAX: Duration = Duration::from_secs(5);
+pub(super) const FAILOVER_MAX: Duration = Duration::from_secs(5);
 
 /// Further headers of a request.
 pub(super) type Headers<'a> = &'a [(&'static str, &'a str)];
@@ -231,7 +232,7 @@ impl Client {
     ) -> Result<Response<Incoming>, ClientError> {
         match self.request_once(method.clone(), path, body.clone(), headers).await {
             // Tokens expire, and become invalid when users or roles change.
-            Err(error) if self.login.is_some() && error.needs_login() => {
+            Err(error) if self.can_log_in() && error.needs_login() => {
                 self.authenticate().await?;
                 self.request_once(method, path, body, headers).await
             }
@@ -265,6 +266,16 @@ impl Client {
         self.current.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of members.
+    pub(super) fn members(&self) -> usize {
+        self.urls.len()
+    }
+
+    /// Sends further requests to a member.
+    pub(super) fn select_member(&self, member: usize) {
+        self.current.store(member, Ordering::Relaxed);
+    }
+
     /// Sends further requests to the next member, unless another request has already switched to it.
     pub(in crate::cli) fn leave_member(&self, member: usize) {
         let next = (member + 1) % self.urls.len();
@@ -281,15 +292,27 @@ impl Client {
         headers: Headers<'_>,
     ) -> Result<Response<Incoming>, ClientError> {
         let mut tried = 1;
-        let (MemberUrl { authority, host, base }, stream) = loop {
+        loop {
             let member = self.member();
-            let url = &self.urls[member];
-            match self.connect(&url.authority).await {
+            match self.connect(member).await {
                 Err(_) if tried < self.urls.len() => self.leave_member(member),
-                connected => break (url, connected?),
+                connected => return self.send_over(member, connected?, method, path, body, headers).await,
             }
             tried += 1;
-        };
+        }
+    }
+
+    /// Sends a request over a new connection to a member.
+    pub(super) async fn send_over(
+        &self,
+        member: usize,
+        stream: TcpStream,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        headers: Headers<'_>,
+    ) -> Result<Response<Incoming>, ClientError> {
+        let MemberUrl { authority, host, base } = &self.urls[member];
         let mut request = Request::builder().method(method).uri(format!("{base}{path}")).header(HOST, host);
         request = request.header(CONTENT_TYPE, "application/json");
         for (name, value) in headers.iter().chain(self.is_brief.then_some(&(HINT_HEADER, HINT_BRIEF))) {
@@ -321,16 +344,21 @@ impl Client {
         }
     }
 
-    /// Returns true if the client can get a new token.
-    pub(super) fn has_credentials(&self) -> bool {
-        self.login.is_some() || self.token_file.is_some()
+    pub(super) fn can_log_in(&self) -> bool {
+        self.login.is_some()
     }
 
-    async fn connect(&self, authority: &str) -> Result<TcpStream, ClientError> {
+    /// Returns true if the client can get a new token.
+    pub(super) fn has_credentials(&self) -> bool {
+        self.can_log_in() || self.token_file.is_some()
+    }
+
+    pub(super) async fn connect(&self, member: usize) -> Result<TcpStream, ClientError> {
+        let authority = &self.urls[member].authority;
         let has_others = self.urls.len() > 1;
         let limit = if has_others { self.failover_time() } else { self.timeout };
         let connected = time::timeout(limit, connect_tcp(authority)).await;
-        connected.map_err(|_| self.timed_out(limit))?.map_err(unreachable(authority))
+        connected.map_err(|_| self.timed_out_at(member, limit))?.map_err(unreachable(authority))
     }
 
     /// Returns the next chunk of a body, or `None` at its end.
@@ -350,13 +378,19 @@ impl Client {
     }
 
     pub(super) async fn read_body(&self, response: Response<Incoming>) -> Result<Bytes, ClientError> {
-        let body = Limited::new(response.into_body(), BUFFERED_RESPONSE_BYTES_MAX).collect();
+        Ok(self.read_whole(response).await?.1)
+    }
+
+    /// Returns the head and the body of a response.
+    pub(super) async fn read_whole(&self, response: Response<Incoming>) -> Result<(Parts, Bytes), ClientError> {
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, BUFFERED_RESPONSE_BYTES_MAX).collect();
         let body = time::timeout(self.timeout, body).await.map_err(|_| self.timed_out(self.timeout))?;
         let failed = |error: Box<dyn Error + Send + Sync>| match error.downcast::<hyper::Error>() {
             Ok(error) => ClientError::Http(*error),
             Err(too_large) => ClientError::InvalidResponse(too_large.to_string()),
         };
-        Ok(body.map_err(failed)?.to_bytes())
+        Ok((head, body.map_err(failed)?.to_bytes()))
     }
 
     /// Returns the value of `--command-timeout`.
@@ -371,7 +405,11 @@ impl Client {
 
     /// Returns the error for a member that did not respond in time.
     pub(in crate::cli) fn timed_out(&self, timeout: Duration) -> ClientError {
-        let authority = self.urls[self.member()].authority.clone();
+        self.timed_out_at(self.member(), timeout)
+    }
+
+    fn timed_out_at(&self, member: usize, timeout: Duration) -> ClientError {
+        let authority = self.urls[member].authority.clone();
         if timeout == self.timeout {
             ClientError::TimedOut { authority, timeout }
         } else {

@@ -67,6 +67,19 @@ impl ClientError {
         self.message().is_some_and(|message| message.ends_with(&format!("write less often, {QUOTA_ADVICE}")))
     }
 
+    /// Returns true if the text names the idempotency key. revgate 1.2 has no code for refusing one.
+    pub(super) fn names_idempotency(&self) -> bool {
+        ["A write does not support the header idempotency-key", "There is no parameter 'idempotency_ttl'"]
+            .iter()
+            .any(|start| self.begins_with(start))
+    }
+
+    /// Returns true if the server has not read the request.
+    pub(super) fn precedes_request(&self) -> bool {
+        use ClientError::*;
+        matches!(self, Flags(_) | Credentials(_) | Unreachable { .. } | Tls { .. })
+    }
+
     /// Returns true if the token is invalid or missing. It is missing after a login that was interrupted.
     pub(super) fn needs_login(&self) -> bool {
         matches!(self, ClientError::Refused { status: 401, .. })

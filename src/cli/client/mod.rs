@@ -20,6 +20,7 @@ mod retry;
 mod socket;
 mod warnings;
 mod watch;
+mod write;
 
 pub(super) use self::{
     advice::own_command,
@@ -34,4 +35,5 @@ pub(super) use self::{
     retry::{despite_outage, despite_overload},
     warnings::Warnings,
     watch::{WatchConnection, watch_request},
+    write::{IdempotencyKey, KeyFlag, Reply, Route, WriteError, Writes, steps},
 };

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     base::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest},
     cli::{
-        client::{Client, ClientFlags, CommandError},
+        client::{Client, ClientError, ClientFlags, CommandError, IdempotencyKey, KeyFlag, Reply, Writes, steps},
         output::{write, write_error},
     },
 };
@@ -44,6 +44,9 @@ pub(in crate::cli) struct DelFlags<const LAZY: bool = true> {
     json: bool,
 
     #[command(flatten)]
+    idempotency: KeyFlag,
+
+    #[command(flatten)]
     pub(super) client: ClientFlags,
 }
 
@@ -53,16 +56,15 @@ pub(super) async fn run(client: Client, flags: &DelFlags) -> Result<(), CommandE
     for target in &targets {
         check(&client, flags, target).await?;
     }
+    let (mut writes, key) = (Writes::new(&client), flags.idempotency.key()?);
     let (mut deleted, mut revision) = (0, 0);
-    for target in &targets {
-        let (key, range_end) = target.range();
-        let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        let response: DeleteRangeResponse = client.call_once("/v3/kv/deleterange", &request).await?;
-        if response.deleted == 0 {
+    for (index, target) in targets.iter().enumerate() {
+        let count;
+        (count, revision) = delete(&client, &mut writes, &key.part(index), target).await?;
+        if count == 0 {
             hint_at_folder(&client, target).await;
         }
-        deleted += response.deleted;
-        revision = response.header.unwrap_or_default().revision;
+        deleted += count;
     }
     if flags.json {
         write_json(&json!({ "deleted": deleted, "revision": revision }))?;
@@ -70,6 +72,28 @@ pub(super) async fn run(client: Client, flags: &DelFlags) -> Result<(), CommandE
         write(format!("{deleted}\n").as_bytes())?;
     }
     Ok(())
+}
+
+/// Deletes a key or a folder. Returns the number of deleted keys, and the revision of the store.
+async fn delete(
+    client: &Client,
+    writes: &mut Writes<'_>,
+    key: &IdempotencyKey,
+    target: &Target,
+) -> Result<(i64, i64), CommandError> {
+    let invalid = || ClientError::InvalidResponse("it lacks the number of deleted keys".into());
+    match writes.send(key, steps::transaction(&[], &[steps::delete(target.name())])).await? {
+        Reply::Written(results) => {
+            Ok((results.first_step()?["deleted"].as_i64().ok_or_else(invalid)?, results.revision))
+        }
+        Reply::Unmet(_) => Err(invalid().into()),
+        Reply::Fallback(_) => {
+            let (key, range_end) = target.range();
+            let request = DeleteRangeRequest { key, range_end, prev_kv: false };
+            let response: DeleteRangeResponse = client.call_once("/v3/kv/deleterange", &request).await?;
+            Ok((response.deleted, response.header.unwrap_or_default().revision))
+        }
+    }
 }
 
 /// Fails unless a deletion is clearly intended: a folder needs `--recursive`, and a large folder also a confirmation.

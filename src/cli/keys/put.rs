@@ -6,11 +6,10 @@ use std::{
     os::unix::ffi::OsStrExt as _,
 };
 
-use base64_simd::STANDARD;
+use bytes::Bytes;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use tokio::time;
 
 use super::{
     target::single_key,
@@ -21,7 +20,9 @@ use crate::{
         input::{Id, parse_ttl},
         proto::etcdserverpb::{PutRequest, TxnResponse},
     },
-    cli::client::{Client, ClientError, ClientFlags, CommandError, leases, only_one, put_if},
+    cli::client::{
+        Client, ClientError, ClientFlags, CommandError, KeyFlag, Reply, Route, Writes, leases, only_one, put_if, steps,
+    },
     service::simple_txn::first_entry,
 };
 
@@ -56,6 +57,9 @@ pub(in crate::cli) struct PutFlags<const LAZY: bool = true> {
     json: bool,
 
     #[command(flatten)]
+    idempotency: KeyFlag,
+
+    #[command(flatten)]
     pub(super) client: ClientFlags,
 }
 
@@ -67,15 +71,30 @@ pub(super) async fn run(client: Client, flags: &PutFlags) -> Result<(), CommandE
         None => read_stdin()?,
     };
     let condition = if flags.new { Some(0) } else { if_revision };
-    let expiring = match flags.ttl {
-        Some(ttl) if reaches_kv(&client).await => put_expiring(&client, &key, &value, ttl, condition).await?,
-        _ => None,
+    let lease = match flags.lease {
+        Some(id) => leases::resolve(&client, id).await?,
+        None => 0,
     };
-    let result = match expiring {
-        Some(result) => result,
-        None => {
-            put_with_lease(&client, PutRequest { key, value: value.into(), ..Default::default() }, flags, if_revision)
-                .await?
+    let mut step = steps::put(&key, &value, lease);
+    if let Some(ttl) = flags.ttl {
+        step["ttl"] = ttl.into();
+    }
+    let txn = steps::transaction(condition.map(|revision| steps::is_at(&key, revision)).as_slice(), &[step]);
+    let result = match Writes::new(&client).send(&flags.idempotency.key()?, txn.clone()).await? {
+        Reply::Written(results) => summary(results.revision, &results.first_step()?),
+        Reply::Unmet(conflicts) => {
+            return Err(unmet(&client, &key, conflicts.first().map(|conflict| conflict.revision), condition));
+        }
+        Reply::Fallback(route) => {
+            let expiring = match route {
+                Route::Kv if flags.ttl.is_some() => put_expiring(&client, txn).await?,
+                _ => None,
+            };
+            let request = PutRequest { key, value: value.into(), lease, ..Default::default() };
+            match expiring {
+                Some(result) => result,
+                None => put_with_lease(&client, request, flags.ttl, condition).await?,
+            }
         }
     };
     if flags.json {
@@ -84,31 +103,21 @@ pub(super) async fn run(client: Client, flags: &PutFlags) -> Result<(), CommandE
     Ok(())
 }
 
-/// Returns true if a member runs an empty transaction on `/kv`. A proxy that passes only `/v3` can answer a write with
-/// anything, such as 502, which would leave its outcome unknown.
-async fn reaches_kv(client: &Client) -> bool {
-    let empty = client.send_json::<Value>(Method::POST, "/kv", r#"{"do":[]}"#.into());
-    let response = time::timeout(client.failover_time(), empty).await;
-    matches!(response, Ok(Ok(response)) if response["revision"].is_i64() && response["results"].is_array())
+/// Returns the output of `--json` for the result of a step.
+fn summary(revision: i64, step: &Value) -> Value {
+    match step.get("lease") {
+        Some(lease) => json!({ "revision": revision, "lease": lease, "ttl": step["ttl"] }),
+        None => json!({ "revision": revision }),
+    }
 }
 
 /// Writes a key in one command, with a lease that ends with the key. Returns `None` if the server cannot do that, or if
 /// the condition fails. Nothing was written then.
-async fn put_expiring(
-    client: &Client,
-    key: &[u8],
-    value: &[u8],
-    ttl: i64,
-    revision: Option<i64>,
-) -> Result<Option<Value>, ClientError> {
-    let key64 = STANDARD.encode_to_string(key);
-    let conditions = Vec::from_iter(revision.map(|revision| json!({ "key64": key64, "revision": revision })));
-    let step = json!({ "put": "", "key64": key64, "value64": STANDARD.encode_to_string(value), "ttl": ttl });
-    let body = json!({ "if": conditions, "do": [step] }).to_string();
-    match client.send_json::<Value>(Method::POST, "/kv", body.into()).await {
+async fn put_expiring(client: &Client, txn: Bytes) -> Result<Option<Value>, ClientError> {
+    match client.send_json::<Value>(Method::POST, "/kv", txn).await {
         Ok(response) => {
-            let step = &response["results"][0];
-            Ok(Some(json!({ "revision": response["revision"], "lease": step["lease"], "ttl": step["ttl"] })))
+            let revision = serde_json::from_value(response["revision"].clone())?;
+            Ok(Some(summary(revision, &response["results"][0])))
         }
         // etcd's API gives the exact error.
         Err(ClientError::Refused { status: 400..500, .. }) => Ok(None),
@@ -116,22 +125,19 @@ async fn put_expiring(
     }
 }
 
-/// Writes a key through etcd's API, with the lease that the flags ask for.
+/// Writes a key through etcd's API. With a `ttl`, the key gets a new lease.
 async fn put_with_lease(
     client: &Client,
-    request: PutRequest,
-    flags: &PutFlags,
-    if_revision: Option<i64>,
+    mut request: PutRequest,
+    ttl: Option<i64>,
+    condition: Option<i64>,
 ) -> Result<Value, CommandError> {
-    let lease = match flags.ttl {
+    let lease = match ttl {
         Some(ttl) => Some(leases::grant(client, ttl).await?),
         None => None,
     };
-    let id = match flags.lease {
-        Some(id) => Some(leases::resolve(client, id).await?),
-        None => lease.as_ref().map(|lease| lease.id),
-    };
-    let written = put(client, PutRequest { lease: id.unwrap_or(0), ..request }, flags.new, if_revision).await;
+    request.lease = lease.as_ref().map_or(request.lease, |lease| lease.id);
+    let written = put(client, request, condition).await;
     // After any other error, the key may have been written, and the revocation would delete it.
     let is_refused = matches!(
         written,
@@ -156,23 +162,28 @@ fn read_stdin() -> Result<Vec<u8>, CommandError> {
     Ok(value)
 }
 
-/// Writes the key if its condition holds. Returns the new revision of the store.
-async fn put(client: &Client, put: PutRequest, is_new: bool, if_revision: Option<i64>) -> Result<i64, CommandError> {
-    let (name, key) = (put.key.clone(), shown(&put.key));
-    let txn = put_if(put, if is_new { Some(0) } else { if_revision });
-    let response: TxnResponse = client.call_once("/v3/kv/txn", &txn).await?;
+/// Writes the key if it is at the revision `condition`. Returns the new revision of the store.
+async fn put(client: &Client, put: PutRequest, condition: Option<i64>) -> Result<i64, CommandError> {
+    let key = put.key.clone();
+    let response: TxnResponse = client.call_once("/v3/kv/txn", &put_if(put, condition)).await?;
     if response.succeeded {
         return Ok(response.header.unwrap_or_default().revision);
     }
-    Err(CommandError::No(match (response.responses.first().and_then(first_entry), if_revision) {
-        (Some(entry), None) => {
-            format!("{key} already exists, at revision {}. To overwrite it, leave out --new", entry.mod_revision)
+    let revision = response.responses.first().and_then(first_entry).map_or(0, |entry| entry.mod_revision);
+    Err(unmet(client, &key, Some(revision), condition))
+}
+
+/// Returns the error for a key that is at `revision`, and not at `expected`. A missing key is at revision 0.
+fn unmet(client: &Client, name: &[u8], revision: Option<i64>, expected: Option<i64>) -> CommandError {
+    let key = shown(name);
+    let advice = client.adviser.advice(". To see the current entry, run: ", "get -l", &[name]).unwrap_or_default();
+    CommandError::No(match (revision, expected.unwrap_or(0)) {
+        (Some(0), _) => format!("{key} does not exist any more. To create it, use --new instead of --if-revision"),
+        (Some(revision), 0) => {
+            format!("{key} already exists, at revision {revision}. To overwrite it, leave out --new")
         }
-        (Some(entry), Some(expected)) => format!(
-            "{key} is at revision {}, not {expected}{}",
-            entry.mod_revision,
-            client.adviser.advice(". To see the current entry, run: ", "get -l", &[&name]).unwrap_or_default()
-        ),
-        (None, _) => format!("{key} does not exist any more. To create it, use --new instead of --if-revision"),
-    }))
+        (Some(revision), expected) => format!("{key} is at revision {revision}, not {expected}{advice}"),
+        (None, 0) => format!("{key} already exists. To overwrite it, leave out --new"),
+        (None, expected) => format!("{key} is not at revision {expected}{advice}"),
+    })
 }

@@ -2,6 +2,7 @@
 
 use std::{fs::File, io, path::PathBuf};
 
+use bytes::Bytes;
 use clap::Args;
 use hyper::Method;
 use serde_json::value::RawValue;
@@ -15,10 +16,10 @@ use crate::{
             Id,
             text::{self, TextError},
         },
-        proto::etcdserverpb::{Compare, ResponseOp, TxnResponse},
+        proto::etcdserverpb::TxnResponse,
     },
     cli::{
-        client::{Client, ClientError, ClientFlags, CommandError},
+        client::{Client, ClientError, ClientFlags, CommandError, KeyFlag, Reply, Writes},
         output,
     },
     service::simple_txn::{self, TxnError},
@@ -34,22 +35,37 @@ pub(in crate::cli) struct TxnFlags<const LAZY: bool = true> {
     file: Option<PathBuf>,
 
     #[command(flatten)]
+    idempotency: KeyFlag,
+
+    #[command(flatten)]
     pub(super) client: ClientFlags,
 }
 
 pub(super) async fn run(client: Client, flags: &TxnFlags) -> Result<(), CommandError> {
-    let text = read(flags)?;
+    let text = Bytes::from(read(flags)?);
     // The member limits the number of items.
     let (txn, extension) = simple_txn::parse(&text, usize::MAX, Id::lease).map_err(|error| match error {
         TxnError::Invalid(reason) => CommandError::Failed(format!("invalid transaction: {reason}")),
         TxnError::TooManyItems => CommandError::Failed("invalid transaction: it has too many steps".into()),
     })?;
-    if !extension.is_empty() {
-        return post_unchanged(&client, text).await;
+    match Writes::new(&client).send(&flags.idempotency.key()?, text.clone()).await? {
+        Reply::Written(results) => return Ok(output::write(output::json_line(results.json()).as_bytes())?),
+        // The error is the same with and without a key.
+        Reply::Unmet(_) if !extension.is_empty() => return Err(unmet(Vec::new())),
+        Reply::Unmet(conflicts) => {
+            return Err(unmet(conflicts.iter().map(|conflict| state(&conflict.key(), conflict.revision)).collect()));
+        }
+        Reply::Fallback(_) if !extension.is_empty() => return post_unchanged(&client, text).await,
+        Reply::Fallback(_) => {}
     }
     let response: TxnResponse = client.call_once("/v3/kv/txn", &txn).await?;
     if !response.succeeded {
-        return Err(refused(&txn.compare, &response.responses));
+        let failed = simple_txn::failed_conditions(&txn.compare, &response.responses);
+        let states = failed.map(|(condition, kv)| match kv {
+            Some(kv) => state(&kv.key, kv.mod_revision),
+            None => state(&condition.key, 0),
+        });
+        return Err(unmet(states.collect()));
     }
     let forms = Vec::from_iter(txn.success.iter().map(simple_txn::result_form));
     output::write(output::json_line(&txn_result::results(&response, &forms, &extension)).as_bytes())?;
@@ -57,12 +73,10 @@ pub(super) async fn run(client: Client, flags: &TxnFlags) -> Result<(), CommandE
 }
 
 /// Runs a transaction with steps that etcd's API lacks.
-async fn post_unchanged(client: &Client, text: Vec<u8>) -> Result<(), CommandError> {
-    match client.send_json::<Box<RawValue>>(Method::POST, "/kv", text.into()).await {
+async fn post_unchanged(client: &Client, text: Bytes) -> Result<(), CommandError> {
+    match client.send_json::<Box<RawValue>>(Method::POST, "/kv", text).await {
         Ok(results) => Ok(output::write(output::json_line(results.get().as_bytes()).as_bytes())?),
-        Err(ClientError::Refused { status: 412, .. }) => {
-            Err(CommandError::No("nothing was written, because a condition does not hold".into()))
-        }
+        Err(ClientError::Refused { status: 412, .. }) => Err(unmet(Vec::new())),
         Err(error @ ClientError::Refused { status: 404, .. }) if !error.is(&ApiError::LeaseNotFound) => {
             Err(CommandError::Failed(
                 "steps with ttl or add need /kv, which this server lacks: it is etcd, or has --plain-http=false".into(),
@@ -83,12 +97,16 @@ fn read(flags: &TxnFlags) -> Result<Vec<u8>, CommandError> {
     bytes.map_err(|error| CommandError::Failed(format!("failed to read {name}: {error}")))
 }
 
-/// Returns the error for conditions that do not hold, with the current revision of each key.
-fn refused(conditions: &[Compare], responses: &[ResponseOp]) -> CommandError {
-    let failed = simple_txn::failed_conditions(conditions, responses).map(|(condition, kv)| match kv {
-        Some(kv) => format!("{} is at revision {}", shown(&kv.key), kv.mod_revision),
-        None => format!("{} does not exist", shown(&condition.key)),
-    });
-    let failed: Vec<String> = failed.collect();
-    CommandError::No(format!("nothing was written, because a condition does not hold: {}", failed.join(", ")))
+/// Describes a key whose condition does not hold. A missing key is at revision 0.
+fn state(key: &[u8], revision: i64) -> String {
+    match revision {
+        0 => format!("{} does not exist", shown(key)),
+        _ => format!("{} is at revision {revision}", shown(key)),
+    }
+}
+
+/// Returns the error for conditions that do not hold, with the states of their keys as far as they are known.
+fn unmet(states: Vec<String>) -> CommandError {
+    let separator = if states.is_empty() { "" } else { ": " };
+    CommandError::No(format!("nothing was written, because a condition does not hold{separator}{}", states.join(", ")))
 }

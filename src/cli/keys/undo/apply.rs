@@ -5,6 +5,7 @@
 
 use std::{io, time::Duration};
 
+use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -21,7 +22,7 @@ use crate::{
             request_op::Request,
         },
     },
-    cli::client::{Client, ClientError, CommandError},
+    cli::client::{Client, ClientError, CommandError, IdempotencyKey, Reply, WriteError, Writes, steps},
     service::simple_txn::operation,
 };
 
@@ -63,6 +64,7 @@ pub(super) struct Outcome {
 /// Writes steps, and passes each failed step to `report`.
 pub(super) struct Writer<'a, Report> {
     client: &'a Client,
+    writes: Writes<'a>,
     report: Report,
     steps_max: usize,
     bytes_max: usize,
@@ -76,6 +78,7 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
     pub(super) fn new(client: &'a Client, report: Report) -> Self {
         Writer {
             client,
+            writes: Writes::new(client),
             report,
             steps_max: BATCH_STEPS_MAX,
             bytes_max: TXN_BYTES_MAX,
@@ -119,11 +122,11 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
             if steps.is_empty() {
                 continue;
             }
-            let obstacle = match send(self.client, &transaction(&steps)).await {
-                Ok(response) => {
+            let obstacle = match despite_rate(async || self.write(&steps).await).await {
+                Ok(written_at) => {
                     let count = steps.len();
-                    self.outcome.revision = response.header.unwrap_or_default().revision;
-                    if response.succeeded {
+                    if let Some(revision) = written_at {
+                        self.outcome.revision = revision;
                         self.outcome.written += count as u64;
                         continue;
                     }
@@ -135,7 +138,8 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
                     // A key was created, and is already deleted again.
                     Obstacle::Deleted
                 }
-                Err(error) => self.obstacle(error, &steps)?,
+                Err(CommandError::Client(error)) => self.obstacle(error, &steps)?,
+                Err(error) => return Err(error),
             };
             if let [step] = &steps[..] {
                 self.give_up(step, &obstacle)?;
@@ -145,6 +149,22 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
             }
         }
         Ok(())
+    }
+
+    /// Writes all steps if none of their keys has changed, and then returns the revision of the store.
+    async fn write(&mut self, steps: &[Step]) -> Result<Option<i64>, CommandError> {
+        if let Some(txn) = kv_transaction(steps) {
+            match self.writes.send(&IdempotencyKey::generate()?, txn).await {
+                Ok(Reply::Written(results)) => return Ok(Some(results.revision)),
+                Ok(Reply::Unmet(_)) => return Ok(None),
+                Ok(Reply::Fallback(_)) => {}
+                Err(WriteError::Client(error)) => return Err(error.into()),
+                // A second run needs no key: its conditions keep a step from being written twice.
+                Err(error) => return Err(CommandError::Failed(error.to_string())),
+            }
+        }
+        let response: TxnResponse = self.client.call_once("/v3/kv/txn", &transaction(steps)).await?;
+        Ok(response.succeeded.then(|| response.header.unwrap_or_default().revision))
     }
 
     /// Returns the obstacle behind a refusal, and lowers the limit that it reveals. Other errors are returned.
@@ -162,13 +182,14 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
         Ok(Obstacle::TooLarge(error))
     }
 
-    /// Returns the steps whose keys are unchanged, and reports the others. The reads are not part of the transaction,
-    /// because a member would reserve memory for their values in every transaction.
+    /// Returns the steps whose keys are unchanged, and reports the others.
     async fn without_conflicts(&mut self, steps: Vec<Step>) -> Result<Vec<Step>, CommandError> {
         let mut unchanged = Vec::new();
         for step in steps {
             let read = RangeRequest { key: step.key.clone(), keys_only: true, ..Default::default() };
-            match self.client.range(&read).await?.kvs.first().map_or(0, |entry| entry.mod_revision) {
+            let response = self.client.range(&read).await?;
+            self.outcome.revision = response.header.unwrap_or_default().revision;
+            match response.kvs.first().map_or(0, |entry| entry.mod_revision) {
                 revision if revision == step.revision => unchanged.push(step),
                 0 if step.action == Action::Delete => self.outcome.written += 1,
                 0 => self.give_up(&step, &Obstacle::Deleted)?,
@@ -188,23 +209,36 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
 }
 
 /// Fails if the member would refuse a step. Writes nothing, because the condition of the request never holds.
-pub(super) async fn try_out(client: &Client, step: &Step) -> Result<(), ClientError> {
+pub(super) async fn try_out(client: &Client, step: &Step) -> Result<(), CommandError> {
     let mut request = transaction(std::slice::from_ref(step));
     request.compare = vec![condition(step, CompareResult::Less, 0)];
-    send(client, &request).await.map(drop)
+    despite_rate(async || Ok(client.call_once::<TxnResponse>("/v3/kv/txn", &request).await?)).await.map(drop)
 }
 
-/// Sends a transaction. Repeats it only while a quota refuses it for its rate.
-async fn send(client: &Client, request: &TxnRequest) -> Result<TxnResponse, ClientError> {
+/// Repeats a write while a quota refuses it for its rate.
+async fn despite_rate<T>(mut write: impl AsyncFnMut() -> Result<T, CommandError>) -> Result<T, CommandError> {
     let deadline = Instant::now() + RATE_WAIT_MAX;
     loop {
-        match client.call_once("/v3/kv/txn", request).await {
-            Err(error) if error.exceeds_rate() && Instant::now() < deadline => {
+        match write().await {
+            Err(CommandError::Client(error)) if error.exceeds_rate() && Instant::now() < deadline => {
                 sleep(RATE_PAUSE).await;
             }
             outcome => return outcome,
         }
     }
+}
+
+/// Like [`transaction`], for `POST /kv`. Returns `None` if a key ends in a slash, which stands for a folder there.
+fn kv_transaction(batch: &[Step]) -> Option<Bytes> {
+    if batch.iter().any(|step| step.key.ends_with(b"/")) {
+        return None;
+    }
+    let conditions = Vec::from_iter(batch.iter().map(|step| steps::is_at(&step.key, step.revision)));
+    let writes = batch.iter().map(|Step { action, key, value, lease, .. }| match action {
+        Action::Delete => steps::delete(key),
+        _ => steps::put(key, value, *lease),
+    });
+    Some(steps::transaction(&conditions, &Vec::from_iter(writes)))
 }
 
 /// Returns a transaction that writes all steps if none of their keys has changed.

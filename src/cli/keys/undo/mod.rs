@@ -2,7 +2,7 @@
 //! `import`.
 //!
 //! `comparison` finds the keys that differ, `plan` turns them into steps, and `apply` writes the steps. `restore` runs
-//! these stages for `revert` and `import`. They use only etcd's API.
+//! these stages for `revert` and `import`. They need only etcd's API, but write through `/kv` where they can.
 
 mod apply;
 mod comparison;
