@@ -15,6 +15,7 @@ mod replay;
 pub(super) mod response_memory;
 pub(crate) mod simple_txn;
 pub(super) mod single_key;
+mod steps;
 mod time;
 mod write;
 pub(super) mod write_types;

@@ -4,7 +4,7 @@
 # UPDATE_TYPES=1 writes revgate.d.mts anew.
 source "$(dirname "$0")/../../lib.sh"
 
-readonly TESTS=66 PACKAGE="$PWD/clients/javascript" MODULES="$TOOL_DIR/client_javascript/node_modules"
+readonly TESTS=82 PACKAGE="$PWD/clients/javascript" MODULES="$TOOL_DIR/client_javascript/node_modules"
 
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     conda_tool firefox firefox=157 || skip "Firefox is not available here"

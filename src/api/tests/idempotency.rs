@@ -179,3 +179,16 @@ async fn refuses_a_malformed_key_or_ttl_and_a_route_that_cannot_honour_them() {
     assert_eq!(member.store().revision(), 3);
     member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_page_may_send_a_key_and_keep_its_preflight() {
+    let member = Member::start().await;
+    let origin = "Origin: http://localhost:3000\r\n";
+    let asks = format!("{origin}Access-Control-Request-Method: POST\r\n");
+    let preflight = member.connect().await.request("OPTIONS", "/kv", &asks, "").await.head;
+    assert!(header(&preflight, "access-control-allow-headers").unwrap().contains("idempotency-key"));
+    assert_eq!(header(&preflight, "access-control-max-age"), Some("600"));
+    let written = send(&member, "key", "PUT /kv/k", origin, "").await.head;
+    assert!(header(&written, "access-control-expose-headers").unwrap().contains(REPLAYED));
+    member.stop().await;
+}

@@ -14,3 +14,9 @@ pub(crate) fn field_length(bytes: &[u8]) -> Option<usize> {
     };
     Some(bytes.len() - rest.len().checked_sub(content)?)
 }
+
+/// Splits off a message that follows its length. Returns the message and the remaining bytes.
+pub(crate) fn split_delimited(mut bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let length = decode_varint(&mut bytes).ok()?.try_into().ok()?;
+    bytes.split_at_checked(length)
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Caller, Core, WorkKind, command};
+use super::{Caller, Core, WorkKind};
 use crate::{
     base::{
         error::ApiError,
@@ -137,7 +137,10 @@ impl Core {
     pub(super) async fn commit_checkpoint(&self, ids: Vec<i64>, term: u64) -> Result<(), ApiError> {
         let checkpoints = ids.into_iter().map(|id| LeaseCheckpoint { id, remaining_ttl: 0 }).collect();
         let request = Change::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
-        self.consensus.propose(Command { required_term: term, ..command(None, request) }).await.map(drop)
+        self.consensus
+            .propose(Command { required_term: term, request: Some(request), ..Command::default() })
+            .await
+            .map(drop)
     }
 
     /// Executes a request on the leader, which may be this member. Retries until the request timeout.

@@ -14,9 +14,9 @@ use tokio::{
 use super::{
     KvService,
     conditions::{Condition, Unmet},
-    extended::addition,
     simple_txn::{first_entry, operation},
     single_key::KeyRead,
+    steps::addition,
     write::Timed,
     write_types::{Add, Outcome, WriteResult},
 };

@@ -2,18 +2,13 @@
 //!
 //! Such a write is one command. Through a followed etcd, it takes several, or is refused.
 
-use bytes::Bytes;
-
-use super::{KvService, write_types::Lifetime};
+use super::KvService;
 use crate::{
     base::{
         error::ApiError,
         proto::{
-            etcdserverpb::{
-                LeaseGrantRequest, LeaseRevokeRequest, PutRequest, PutResponse, TxnRequest, TxnResponse,
-                request_op::Request as Op,
-            },
-            revgatepb::{Addition, Extension, NewLease, command::Request},
+            etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, PutResponse, TxnRequest, TxnResponse},
+            revgatepb::{Extension, NewLease, command::Request},
         },
     },
     cluster::node::{Caller, UnaryResponse, wrong_outcome},
@@ -27,25 +22,6 @@ pub(in crate::service) const LONG_ID_BIT: i64 = 1 << 62;
 /// Returns a lease with a new ID and without an owner.
 pub(in crate::service) fn new_lease(ttl_secs: i64) -> NewLease {
     NewLease { id: fastrand::i64(0..=i64::MAX) | LONG_ID_BIT, ttl_secs, owner: 0 }
-}
-
-/// Returns a put, and the extension that creates its lease.
-pub(super) fn leased_put(key: Bytes, value: Bytes, lifetime: Lifetime) -> (PutRequest, Extension) {
-    let (lease, extension) = match lifetime {
-        Lifetime::Unlimited => (0, Extension::default()),
-        Lifetime::Lease(id) => (id, Extension::default()),
-        Lifetime::Ttl(ttl_secs) => {
-            let lease = new_lease(ttl_secs);
-            (lease.id, Extension::with_lease(lease))
-        }
-    };
-    (PutRequest { key, value, lease, ..Default::default() }, extension)
-}
-
-/// Returns the step of a txn that adds to a number, and its extension.
-pub(super) fn addition(key: &Bytes, amount: i64, ttl_secs: Option<i64>) -> (Op, Extension) {
-    let (put, extension) = leased_put(key.clone(), Bytes::new(), ttl_secs.map_or(Lifetime::Unlimited, Lifetime::Ttl));
-    (Op::RequestPut(put), Extension { additions: vec![Addition { key: key.clone(), amount }], ..extension })
 }
 
 impl KvService {

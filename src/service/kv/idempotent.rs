@@ -8,9 +8,9 @@ use bytes::Bytes;
 use super::{
     KvService,
     conditions::{Conditions, Unmet},
-    extended::{addition, leased_put},
     fingerprint::{self, Route},
-    write::{Timed, conditional_txn},
+    steps::{addition, conditional_txn, leased_put},
+    write::Timed,
     write_types::{Add, Outcome, Put, Refusal, Write, WriteResult},
 };
 use crate::{

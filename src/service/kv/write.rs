@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{
     KvService,
     conditions::{Condition, Conditions, Unmet},
-    extended::leased_put,
-    simple_txn::{first_entry, operation, result_form},
+    simple_txn::{first_entry, result_form},
+    steps::{conditional_txn, leased_put},
     write_types::{Lifetime, Outcome, Put, Refusal, Txn, TxnSteps, Write, WriteResult},
 };
 use crate::{
@@ -195,16 +195,6 @@ impl KvService {
     ) -> Result<(i64, Option<KeyValue>), ApiError> {
         let read = self.get(caller, &RangeRequest { key: key.clone(), serializable, ..Default::default() }).await?;
         Ok((read.revision, read.found.map(|kv| KeyValue { value: Bytes::new(), ..kv })))
-    }
-}
-
-/// Returns a txn with one step. If the conditions on its key do not hold, the txn reads the revision of the key.
-pub(super) fn conditional_txn(key: &Bytes, conditions: &[Condition], step: Op) -> TxnRequest {
-    let current = || RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
-    TxnRequest {
-        compare: conditions.iter().map(|condition| condition.compare(key.clone())).collect(),
-        success: vec![operation(step)],
-        failure: Vec::from_iter(conditions.first().map(|_| operation(Op::RequestRange(current())))),
     }
 }
 

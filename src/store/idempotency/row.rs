@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    base::proto::revgatepb::Receipt,
+    base::proto::{revgatepb::Receipt, wire},
     store::mvcc::{BucketWrite, buckets},
 };
 
@@ -64,8 +64,7 @@ pub(super) fn append(row: &mut Vec<u8>, id: Id, fingerprint: u64, receipt: &Rece
     let before = row.len();
     row.extend_from_slice(&id);
     row.extend_from_slice(&fingerprint.to_be_bytes());
-    prost::encoding::encode_varint(receipt.encoded_len() as u64, row);
-    receipt.encode_raw(row);
+    row.extend_from_slice(&receipt.encode_length_delimited_to_vec());
     row.len() - before
 }
 
@@ -73,9 +72,8 @@ pub(super) fn append(row: &mut Vec<u8>, id: Id, fingerprint: u64, receipt: &Rece
 pub(super) fn records(mut row: &[u8]) -> impl Iterator<Item = Record<'_>> {
     std::iter::from_fn(move || {
         let (id, rest) = row.split_first_chunk()?;
-        let (fingerprint, mut rest) = rest.split_first_chunk()?;
-        let length = prost::decode_length_delimiter(&mut rest).ok()?;
-        let (receipt, rest) = rest.split_at_checked(length)?;
+        let (fingerprint, rest) = rest.split_first_chunk()?;
+        let (receipt, rest) = wire::split_delimited(rest)?;
         let bytes = row.len() - rest.len();
         row = rest;
         Some(Record { id: *id, fingerprint: u64::from_be_bytes(*fingerprint), receipt, bytes })
