@@ -112,7 +112,7 @@ pub(crate) enum ApiError {
     Replaced,
     #[error("This Idempotency-Key belongs to another request. Use a new key for each write.")]
     IdempotencyMismatch,
-    #[error("The table of idempotency keys is full, so this attempt was not executed. Repeat it with the same key.")]
+    #[error("The limit idempotency_bytes is used up, so this attempt was not executed. Repeat it with the same key.")]
     IdempotencyTableFull,
     /// The text names the reason.
     #[error("Idempotency-Key is not supported {0}. Nothing was written.")]

@@ -36,6 +36,7 @@ REQUEST_HEADERS = {
     "Digest": f"sha-256={SHA_256}",
     "Grpc-Metadata-Token": "token",
     "Grpc-Timeout": "60S",
+    "Idempotency-Key": "key",
     "If-Match": '"1"',
     "If-None-Match": "*",
     "Last-Event-ID": "1",

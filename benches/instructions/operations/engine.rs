@@ -79,6 +79,7 @@ pub(super) fn apply_put(dir: &Path) -> u64 {
     };
     let state = ReplicatedState {
         lessor: Arc::new(Lessor::new(clock.clone())),
+        idempotency: Arc::default(),
         members: Arc::new(Members::new(1, 1, vec![member])),
         alarms: Arc::new(Alarms::new()),
         auth: Arc::new(AuthStore::new(Tokens::Simple(SimpleTokens::new(clock.clone(), NEVER)))),

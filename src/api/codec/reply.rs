@@ -183,7 +183,7 @@ pub(crate) mod tests {
                 ApiError::IdempotencyTableFull,
                 8,
                 429,
-                "The table of idempotency keys is full, so this attempt was not executed. Repeat it with the same key.",
+                "The limit idempotency_bytes is used up, so this attempt was not executed. Repeat it with the same key.",
             ),
             (
                 ApiError::IdempotencyUnsupported("here".into()),

@@ -117,8 +117,7 @@ impl ProposalBatch {
     /// Creates a batch to propose from encoded commands. `waiters` has one item per command.
     pub(super) fn new(commands: &[Vec<u8>], waiters: Vec<Waiter>, time: Option<ProposalTime>) -> ProposalBatch {
         let id = fastrand::u64(1..);
-        let mut encoded = CommandBatch::encode_parts(commands, id);
-        time.into_iter().for_each(|time| time.encode().encode_raw(&mut encoded));
+        let encoded = CommandBatch::encode_parts(commands, id, &time.map(ProposalTime::encode).unwrap_or_default());
         // The proposer keeps a batch within the bound.
         let saved_bytes = compressed_commands::saved_bytes(commands).unwrap_or(0);
         ProposalBatch::from_parts((id, time), (encoded.into(), saved_bytes), waiters)

@@ -66,7 +66,7 @@ pub(crate) async fn record_cluster_time(core: Core) {
         lessor.is_checkpoint_due() || next_expiry.is_some_and(|expiry| expiry <= lessor.cluster_clock.now())
     };
     loop {
-        core.update_idempotency_limit();
+        core.update_idempotency_limits();
         let term = core.primary.borrow().filter(|_| core.members.allows(Feature::ClusterTime));
         let term = term.filter(|_| is_due() && core.admit(WorkKind::Expire).is_ok());
         // The next round tries again.

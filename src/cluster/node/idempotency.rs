@@ -1,6 +1,6 @@
 //! Proposes writes with an idempotency key, within the limit that this member has for their records.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{
     Caller, Core, UnaryResponse, WorkKind,
@@ -22,8 +22,24 @@ use crate::{
 /// The table may take `1 / MEMORY_SHARE` of the memory for keys, and `1 / SPACE_SHARE` of the quota and of the disk.
 const MEMORY_SHARE: u64 = 5;
 const SPACE_SHARE: u64 = 8;
-/// Size that the table may have even in a full store, whose way out is a delete, in bytes.
-pub(super) const TABLE_BYTES_MIN: u64 = 256 << 10;
+/// Deletes are the way out of a full store, so they may exceed these shares by `1 / DELETES_SHARE`.
+const DELETES_SHARE: u64 = 8;
+/// Size that the table may have even in a small or full store, in bytes.
+const TABLE_BYTES_MIN: u64 = 256 << 10;
+
+/// The limits of the table for the commands of this member, in bytes.
+#[derive(Debug)]
+pub(super) struct IdempotencyLimits {
+    of_puts: AtomicU64,
+    /// Applies to each write that adds no data.
+    of_deletes: AtomicU64,
+}
+
+impl Default for IdempotencyLimits {
+    fn default() -> IdempotencyLimits {
+        IdempotencyLimits { of_puts: TABLE_BYTES_MIN.into(), of_deletes: TABLE_BYTES_MIN.into() }
+    }
+}
 
 impl Core {
     /// Fails unless commands may have an idempotency key.
@@ -49,25 +65,34 @@ impl Core {
         self.state.lessor.cluster_clock.recorded_millis()
     }
 
-    /// Returns the limit of the table, in bytes.
-    pub(crate) fn idempotency_bytes_max(&self) -> u64 {
-        self.idempotency_bytes_max.load(Ordering::Relaxed)
+    /// Returns the size of the table and its limit, in bytes.
+    pub(crate) fn idempotency_usage(&self) -> [u64; 2] {
+        [self.state.idempotency.lock().bytes(), self.idempotency_limits.of_puts.load(Ordering::Relaxed)]
     }
 
-    /// Derives the limit of the table from those of the store, and publishes it.
-    pub(super) fn update_idempotency_limit(&self) {
-        let table_bytes = self.state.idempotency.lock().bytes();
-        let bytes_max_within = |Space { limit, bytes_max, size, .. }: Space| {
-            let share = if limit == Limit::Memory { MEMORY_SHARE } else { SPACE_SHARE };
+    /// Returns the limit of the table for a write, in bytes.
+    pub(crate) fn idempotency_bytes_max(&self, request: &Request) -> u64 {
+        let IdempotencyLimits { of_puts, of_deletes } = &self.idempotency_limits;
+        if apply::growth_bytes(request) > 0 { of_puts } else { of_deletes }.load(Ordering::Relaxed)
+    }
+
+    /// Derives the limits of the table from those of the store, and publishes them.
+    pub(super) fn update_idempotency_limits(&self) {
+        let (table_bytes, spaces) = (self.state.idempotency.lock().bytes(), self.spaces(0, 0));
+        let share_of =
+            |space: Space| space.bytes_max / if space.limit == Limit::Memory { MEMORY_SHARE } else { SPACE_SHARE };
+        let free_of = |Space { bytes_max, size, .. }: Space| {
             let kept_bytes = if self.compacts_before_full() { size.live } else { size.used };
-            // The table leaves half of the free space, so that it never causes the refusal of other writes.
-            let free_bytes = bytes_max.saturating_sub(kept_bytes.saturating_sub(table_bytes));
-            (bytes_max / share).min(free_bytes / 2)
+            bytes_max.saturating_sub(kept_bytes.saturating_sub(table_bytes))
         };
-        let bytes_max = self.spaces(0, 0).into_iter().map(bytes_max_within).min().unwrap_or(0).max(TABLE_BYTES_MIN);
-        self.idempotency_bytes_max.store(bytes_max, Ordering::Relaxed);
+        let [share, free] = [spaces.map(share_of), spaces.map(free_of)].map(|all| all.into_iter().min().unwrap_or(0));
+        // The table leaves half of the free space, so that it never causes the refusal of other writes.
+        let of_puts = share.min(free / 2).max(TABLE_BYTES_MIN);
+        let of_deletes = share.max(TABLE_BYTES_MIN) / DELETES_SHARE * (DELETES_SHARE + 1);
+        self.idempotency_limits.of_puts.store(of_puts, Ordering::Relaxed);
+        self.idempotency_limits.of_deletes.store(of_deletes, Ordering::Relaxed);
         self.metrics.limit_used.with_label_values(&[IDEMPOTENCY_LIMIT]).set(table_bytes.cast_signed());
-        self.metrics.limit_max.with_label_values(&[IDEMPOTENCY_LIMIT]).set(bytes_max.cast_signed());
+        self.metrics.limit_max.with_label_values(&[IDEMPOTENCY_LIMIT]).set(of_puts.cast_signed());
     }
 
     /// Proposes a write whose extension has an idempotency key.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, future::try_join, stream};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Caller, Core, WorkKind};
@@ -106,22 +106,37 @@ impl Core {
                 sleep(HOLD_INTERVAL).await;
             }
         };
-        let term =
-            tokio::select! { biased; confirmed = self.confirm_leadership() => confirmed?, never = hold => never };
+        let (term, arrived) = self.primary_time()?;
+        // The record shares its round trip with the confirmation.
+        let mut early = self.unrecorded(ids.iter().copied(), arrived);
+        early.retain(|id| {
+            self.authorize_renewal(caller, *id, condition).is_ok() && self.state.lessor.renew(*id).is_ok()
+        });
+        let confirm = try_join(self.confirm_leadership(term), self.record_renewals(early, term));
+        tokio::select! { biased; confirmed = confirm => confirmed?, never = hold => never };
         let renew = |&id| {
             self.authorize_renewal(caller, id, condition)?;
             Ok(self.renew_or_read(LeaseRequest { id, renew: true })?.remaining_secs)
         };
         let ttls: Ttls = ids.iter().map(renew).collect();
         let renewed = ids.iter().zip(&ttls).filter(|(_, ttl)| matches!(ttl, Ok(1..)));
-        self.record_renewals(renewed.map(|(id, _)| *id), term).await?;
+        self.record_renewals(self.unrecorded(renewed.map(|(id, _)| *id), arrived), term).await?;
         Ok(ttls)
     }
 
+    /// Returns the term in which this member is the leader, and the cluster time.
+    fn primary_time(&self) -> Result<(u64, Duration), ApiError> {
+        let term = self.primary.borrow().ok_or(ApiError::NotLeader)?;
+        Ok((term, self.state.lessor.cluster_clock.now()))
+    }
+
+    /// Returns the leases that need a record for a renewal that has arrived at a cluster time.
+    fn unrecorded(&self, ids: impl Iterator<Item = i64>, arrived: Duration) -> Vec<i64> {
+        if self.members.allows(Feature::ClusterTime) { self.state.lessor.unrecorded(ids, arrived) } else { Vec::new() }
+    }
+
     /// Commits the renewals of long leases. Without that, the next leader would let them expire early.
-    async fn record_renewals(&self, ids: impl Iterator<Item = i64>, term: u64) -> Result<(), ApiError> {
-        let ids =
-            if self.members.allows(Feature::ClusterTime) { self.state.lessor.unrecorded(ids) } else { Vec::new() };
+    async fn record_renewals(&self, ids: Vec<i64>, term: u64) -> Result<(), ApiError> {
         if ids.is_empty() {
             return Ok(());
         }
@@ -161,19 +176,19 @@ impl Core {
 
     /// Executes a request, or fails with [`ApiError::NotLeader`].
     pub(crate) async fn serve_as_leader(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
-        let term = self.confirm_leadership().await?;
+        let (term, arrived) = self.primary_time()?;
+        self.confirm_leadership(term).await?;
         let response = self.renew_or_read(request)?;
-        self.record_renewals((request.renew && response.found).then_some(request.id).into_iter(), term).await?;
+        let renewed = (request.renew && response.found).then_some(request.id);
+        self.record_renewals(self.unrecorded(renewed.into_iter(), arrived), term).await?;
         Ok(response)
     }
 
-    /// Returns the term in which this member is the leader.
-    async fn confirm_leadership(&self) -> Result<u64, ApiError> {
-        let term = self.primary.borrow().ok_or(ApiError::NotLeader)?;
+    async fn confirm_leadership(&self, term: u64) -> Result<(), ApiError> {
         // A new leader must first apply the grants and revocations of earlier terms. A replaced leader must not confirm
         // a renewal, because its successor would not know of it.
         self.confirm(WorkKind::Expire).await?;
-        if self.consensus.elected_term() == Some(term) { Ok(term) } else { Err(ApiError::NotLeader) }
+        if self.consensus.elected_term() == Some(term) { Ok(()) } else { Err(ApiError::NotLeader) }
     }
 
     fn renew_or_read(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {

@@ -25,12 +25,7 @@ pub(crate) mod space_rule;
 pub(crate) mod write_pacer;
 mod writes;
 
-use std::{
-    net::SocketAddr,
-    ops::Deref,
-    sync::{Arc, atomic::AtomicU64},
-    time::Duration,
-};
+use std::{net::SocketAddr, ops::Deref, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{Mutex, Semaphore, oneshot, watch},
@@ -95,8 +90,7 @@ pub(crate) struct CoreFields {
     pub(crate) unready_until: crate::base::sync::Mutex<Option<Instant>>,
     /// Term in which leases count down on this member; `None` while it is not the leader.
     primary: watch::Sender<Option<u64>>,
-    /// Limit of the table of idempotency keys, for the commands of this member.
-    idempotency_bytes_max: AtomicU64,
+    idempotency_limits: idempotency::IdempotencyLimits,
     /// Revision at which this member last raised its NOSPACE alarm. Held while it raises the alarm.
     raising_alarm: Mutex<Option<i64>>,
     /// Held while the store rises to the minimum feature level, so that concurrent writes share one log entry.
@@ -136,7 +130,7 @@ impl Core {
             request_timeout: settings.request_timeout(),
             unready_until: crate::base::sync::Mutex::default(),
             primary: watch::Sender::default(),
-            idempotency_bytes_max: idempotency::TABLE_BYTES_MIN.into(),
+            idempotency_limits: Default::default(),
             raising_alarm: Mutex::default(),
             raising_level: Mutex::default(),
             heavy_commands: Arc::new(Semaphore::new(1)),

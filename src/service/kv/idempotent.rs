@@ -73,7 +73,7 @@ impl KvService {
             fingerprint: fingerprint::of(route, &request, &extension),
             ttl_secs: key.ttl_secs,
             received_millis: key.received_millis,
-            table_bytes_max: self.core.idempotency_bytes_max(),
+            table_bytes_max: self.core.idempotency_bytes_max(&request),
         });
         self.prepare_extension(&mut extension);
         let UnaryResponse { response: mut recorded, stages, memory } =

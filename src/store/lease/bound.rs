@@ -35,7 +35,8 @@ impl Lessor {
         let mut writes = Vec::with_capacity(leases.len());
         let mut added_ttls = Vec::with_capacity(added);
         for &NewLease { id, ttl_secs, owner } in leases {
-            let (ttl_secs, renewed_millis) = (ttl_secs.max(TTL_MIN_SECS), self.grant_millis(ttl_secs));
+            let (ttl_secs, renewed_millis) =
+                (ttl_secs.max(TTL_MIN_SECS), self.grant_millis(&mut table, ttl_secs, owner != 0));
             let record = LeaseRecord { id, ttl_secs, is_bound: true, owner, renewed_millis };
             if table.get(id).is_some() {
                 table.set_ttl(id, record.ttl_secs);

@@ -5,17 +5,15 @@
 
 use std::time::Duration;
 
-use super::{Lessor, secs, write_of};
+use super::{
+    Lessor, secs,
+    table::{GAIN_MAX_SECS, LeaseTable, is_long},
+    write_of,
+};
 use crate::store::mvcc::BucketWrite;
 
-/// The most that a lease gains from a change of the leader, in seconds. A lease with a higher TTL is long.
-const GAIN_MAX_SECS: i64 = 30;
 /// A recorded renewal also covers the renewals of this time, in milliseconds.
 const COVERED_MILLIS: u64 = 1_000;
-
-pub(super) fn is_long(ttl_secs: i64) -> bool {
-    ttl_secs > GAIN_MAX_SECS
-}
 
 impl Lessor {
     /// Makes this member the primary. With `keeps_time`, long leases continue their countdowns. All others restart.
@@ -53,12 +51,12 @@ impl Lessor {
         self.table.lock().long_leases > 0
     }
 
-    /// Returns the leases whose records do not cover a renewal at this moment.
-    pub(crate) fn unrecorded(&self, ids: impl Iterator<Item = i64>) -> Vec<i64> {
+    /// Returns the leases whose records do not cover a renewal that has arrived at a cluster time.
+    pub(crate) fn unrecorded(&self, ids: impl Iterator<Item = i64>, arrived: Duration) -> Vec<i64> {
         let table = self.table.lock();
-        let now_millis = self.now().as_millis() as u64;
+        let arrived_millis = arrived.as_millis() as u64;
         let needs_record = |id: &i64| {
-            table.get(*id).is_some_and(|lease| is_long(lease.ttl_secs()) && lease.renewed_millis < now_millis)
+            table.get(*id).is_some_and(|lease| is_long(lease.ttl_secs()) && lease.renewed_millis < arrived_millis)
         };
         ids.filter(needs_record).collect()
     }
@@ -78,8 +76,11 @@ impl Lessor {
         table.long_leases > 0 && age + covered >= secs(GAIN_MAX_SECS)
     }
 
-    /// Returns the value of `LeaseRecord.renewed_millis` for a lease that the log entry in progress grants.
-    pub(super) fn grant_millis(&self, ttl_secs: i64) -> u64 {
-        self.cluster_clock.entry_millis().filter(|_| is_long(ttl_secs)).unwrap_or(0)
+    /// Returns the value of `LeaseRecord.renewed_millis` for a lease that the log entry in progress grants. The owner
+    /// of a lease renews it at once, which must not cost a second entry.
+    pub(super) fn grant_millis(&self, table: &mut LeaseTable, ttl_secs: i64, has_owner: bool) -> u64 {
+        let Some(millis) = self.cluster_clock.entry_millis().filter(|_| is_long(ttl_secs)) else { return 0 };
+        table.has_recorded_renewal |= has_owner;
+        millis + if has_owner { COVERED_MILLIS } else { 0 }
     }
 }

@@ -137,8 +137,8 @@ impl Lessor {
         }
         check_capacity(&table, 1)?;
         let ttl_secs = ttl_secs.max(TTL_MIN_SECS);
-        let record =
-            LeaseRecord { id, ttl_secs, renewed_millis: self.grant_millis(ttl_secs), ..LeaseRecord::default() };
+        let renewed_millis = self.grant_millis(&mut table, ttl_secs, false);
+        let record = LeaseRecord { id, ttl_secs, renewed_millis, ..LeaseRecord::default() };
         Ok((ttl_secs, self.insert(&mut table, record)))
     }
 

@@ -11,12 +11,20 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use super::{checkpoints::is_long, keys::Keys};
+use super::{TTL_MAX_SECS, keys::Keys};
 use crate::base::{
     error::ApiError,
     memory::costs::{LEASE_BYTES, OWNER_BYTES, attachment_bytes},
     proto::revgatepb::{LeaseRecord, OwnedLease},
 };
+
+/// The most that a lease gains from a change of the leader, in seconds. A lease with a higher TTL is long.
+pub(super) const GAIN_MAX_SECS: i64 = 30;
+
+/// Returns true if a lease keeps its remaining time. The longest TTL stands for a lease that never expires.
+pub(super) fn is_long(ttl_secs: i64) -> bool {
+    GAIN_MAX_SECS < ttl_secs && ttl_secs < TTL_MAX_SECS
+}
 
 /// A cluster time, in nanoseconds. The longest TTL takes half of the range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

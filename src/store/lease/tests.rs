@@ -190,9 +190,9 @@ fn a_long_lease_continues_from_its_last_record_and_a_short_one_restarts() {
         lessor.grant(id, ttl_secs).unwrap();
     }
     entry_after(10);
-    assert_eq!(lessor.unrecorded([1, 3, 4].into_iter()), [3]);
+    assert_eq!(lessor.unrecorded([1, 3, 4].into_iter(), lessor.now()), [3]);
     lessor.record_renewal(3).unwrap();
-    assert_eq!(lessor.unrecorded([3].into_iter()), [0; 0], "the record covers the next second");
+    assert_eq!(lessor.unrecorded([3].into_iter(), lessor.now() + SEC), [0; 0], "the record covers the next second");
     entry_after(11);
     lessor.cluster_clock.record().unwrap();
     // Neither the time since the record nor the time without a leader counts.

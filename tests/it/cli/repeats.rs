@@ -304,6 +304,27 @@ fn a_deletion_needs_no_space_for_its_record() {
 }
 
 #[test]
+fn a_full_table_refuses_only_new_keys_of_writes_that_add_data() {
+    if is_omitted() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start_with(dir.path(), &["--quota-backend-bytes=2000000"]);
+    text(&server, &format!("put large {}", "v".repeat(900)));
+    let additions = (0..100).map(|number| json!({ "add": format!("n{number}"), "value": 1 }));
+    let txn = json!({ "do": Vec::from_iter(additions.chain([json!({ "get": "large" })])) }).to_string();
+    let write = |key: usize| direct(&server, &format!("txn --idempotency-key {key} --command-timeout 3s"), &txn);
+    let first = write(0);
+    let (_, error) = (1..1_000).map(write).find(|(code, _)| *code != 0).expect("the table has a limit");
+    assert!(error.contains("The limit idempotency_bytes"), "{error}");
+    assert!(direct(&server, "doctor", "").1.contains("the limit idempotency_bytes"));
+
+    assert_eq!(write(0), first);
+    assert_eq!(server.client().request("PUT", "/kv/plain", b"1").unwrap().status, 201);
+    assert_eq!(direct(&server, "del large --idempotency-key delete", ""), success("1"));
+}
+
+#[test]
 fn a_repetition_logs_in_again() {
     if is_omitted() {
         return;

@@ -16,7 +16,7 @@ use crate::{
     },
     cluster::node::{Core, Mode},
     features::Health,
-    store::limits::Limit,
+    store::limits::{IDEMPOTENCY_LIMIT, Limit},
 };
 
 const LIMIT_CODE: &str = "limit_near";
@@ -28,6 +28,7 @@ const NAMED_HOLDERS: usize = 3;
 pub(super) fn create(core: &Core, mut report: MemberReport, health: Health, hold: Hold) -> Profile {
     let (mode, Health { mut checks, findings, settings }) = (core.mode(), health);
     report.findings.extend(findings.into_iter().chain(core.limits.all().into_iter().filter_map(nearly_used_up)));
+    report.findings.extend(nearly_full_idempotency_table(core));
     checks.push(MemberCheck::new("limits", &[LIMIT_CODE], Ok("the limits that clients share have room".into())));
     for finding in report.findings.iter_mut().filter(|finding| SPACE_CODES.contains(&finding.code.as_str())) {
         if let Some(advice) = core.history_advice(finding.code.starts_with("disk_")) {
@@ -76,6 +77,17 @@ fn nearly_used_up(limit: &Limit) -> Option<Finding> {
         evidence: limit.largest_holders(NAMED_HOLDERS),
         advice: "If one client holds most of it, look for a leak there. Otherwise, see docs/limits.md#shared-limits."
             .into(),
+    })
+}
+
+fn nearly_full_idempotency_table(core: &Core) -> Option<Finding> {
+    let [used, max] = core.idempotency_usage();
+    (100 * u128::from(used) > (LIMIT_WARNING_PERCENT as u128) * u128::from(max)).then(|| Finding {
+        is_critical: false,
+        code: LIMIT_CODE.into(),
+        sentence: format!("Clients hold {used} of the {max} that the limit {IDEMPOTENCY_LIMIT} allows."),
+        evidence: Vec::new(),
+        advice: "Let clients ask for a shorter idempotency_ttl, or raise the memory or the quota.".into(),
     })
 }
 
