@@ -16,9 +16,14 @@ FLAGS_MIN = 100
 # The help text describes these defaults instead of giving them.
 DESCRIBED = {"${name}.etcd": "default.etcd", "math.MaxUint32": "4294967295"}
 # A value that turns a flag on, if `true` does not.
-ENABLING = {"feature-gates": "LeaseCheckpoint=true"}
-# These flags ask for checks that always run, so they are no settings.
-ALWAYS_ON = {"compact-hash-check-enabled", "initial-corrupt-check"}
+ENABLING = {"feature-gates": "StopGRPCServiceOnDefrag=true"}
+# These flags ask for what always happens, so they are no settings.
+ALWAYS_ON = {
+    "compact-hash-check-enabled",
+    "initial-corrupt-check",
+    "enable-lease-checkpoint",
+    "enable-lease-checkpoint-persist",
+}
 
 
 def flags_of_etcd(help_text):
