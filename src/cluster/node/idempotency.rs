@@ -109,7 +109,9 @@ impl Core {
             Ok(_) => return Err(wrong_outcome("write with an idempotency key")),
             // The first attempt may itself have filled the limit that refuses this one.
             Err(error) => match extension.idempotency.as_ref().filter(|_| is_limit(&error)) {
-                Some(idempotency) => self.find_record(caller, request, idempotency).await?.ok_or(error)?.into(),
+                Some(idempotency) => {
+                    Box::pin(self.find_record(caller, request, idempotency)).await?.ok_or(error)?.into()
+                }
                 None => return Err(error),
             },
         };
@@ -126,7 +128,7 @@ impl Core {
         request: &Request,
         idempotency: &Idempotency,
     ) -> Result<Option<Recorded>, ApiError> {
-        let state = Box::pin(self.ensure_linearizable()).await?;
+        let state = self.ensure_linearizable().await?;
         apply::authorize_command(state, &self.identify(caller)?, request)?;
         Ok(state.idempotency.lock().find(idempotency)?.map(Recorded::replay))
     }

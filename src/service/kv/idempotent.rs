@@ -68,8 +68,10 @@ impl KvService {
         self.core.require_idempotency(caller).await?;
         extension.sort();
         let route = if matches!(shape, Shape::Transaction) { Route::Transaction } else { Route::Key };
+        let [id_high, id_low] = idempotency::id_of(&self.core.identify(caller)?.user, &key.key);
         extension.idempotency = Some(Idempotency {
-            id: Bytes::copy_from_slice(&idempotency::id_of(&self.core.identify(caller)?.user, &key.key)),
+            id_high,
+            id_low,
             fingerprint: fingerprint::of(route, &request, &extension),
             ttl_secs: key.ttl_secs,
             received_millis: key.received_millis,
@@ -81,7 +83,7 @@ impl KvService {
         let (revision, is_replayed) = (recorded.receipt.revision, recorded.is_replayed);
         let outcome = match (recorded.receipt.take_error(), shape, request) {
             (Some(error), ..) => Outcome::Refused(Refusal::Failed(error)),
-            (None, Shape::Key { kind, key, conditions }, _) => outcome_of(kind, key, conditions, *recorded.receipt)?,
+            (None, Shape::Key { kind, key, conditions }, _) => outcome_of(kind, key, conditions, recorded.receipt)?,
             (None, Shape::Transaction, Request::Txn(txn)) => Box::pin(self.txn_outcome(caller, txn, recorded)).await?,
             (None, Shape::Transaction, _) => return Err(wrong_outcome("txn")),
         };

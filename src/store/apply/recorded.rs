@@ -16,16 +16,16 @@ use crate::{
 /// The outcome of a write with an idempotency key.
 #[derive(Debug, Default)]
 pub(crate) struct Recorded {
-    pub(crate) receipt: Box<Receipt>,
+    pub(crate) receipt: Receipt,
     /// True if an earlier command has had the effect.
     pub(crate) is_replayed: bool,
     /// The results of all steps of a txn that has just been executed, if the receipt omits some.
-    pub(crate) responses: Vec<ResponseOp>,
+    pub(crate) responses: Box<[ResponseOp]>,
 }
 
 impl Recorded {
     pub(crate) fn replay(receipt: Receipt) -> Recorded {
-        Recorded { receipt: Box::new(receipt), is_replayed: true, responses: Vec::new() }
+        Recorded { receipt, is_replayed: true, responses: Box::default() }
     }
 }
 
@@ -53,7 +53,7 @@ impl Applier {
             outcome => outcome?,
         };
         let ReplicatedState { store, lessor, idempotency: table, .. } = self.state();
-        let receipt = &mut *recorded.receipt;
+        let receipt = &mut recorded.receipt;
         receipt.revision = store.revision();
         receipt.has_written = receipt.revision > revision_before;
         if let Some((put, step)) = only_put(request).zip(receipt.steps.first_mut()) {
@@ -89,7 +89,7 @@ impl Applier {
                 // If the response is dropped for its memory, the service reads the pairs again.
                 let Ok(memory) = self.publish_and_reserve(finished) else { return Ok(None) };
                 if receipt.steps.iter().any(|step| step.is_omitted) {
-                    *responses = response.responses;
+                    *responses = response.responses.into();
                 }
                 Ok(memory)
             }

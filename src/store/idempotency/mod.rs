@@ -9,6 +9,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, hash_map::Entry};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use prost::Message as _;
 
 use self::row::{Id, RowKey};
@@ -17,7 +18,6 @@ use crate::{
         error::ApiError,
         memory::costs::{IDEMPOTENCY_INDEX_BYTES, IDEMPOTENCY_ROW_BYTES},
         proto::revgatepb::{Idempotency, Receipt},
-        sha256::Sha256,
     },
     store::mvcc::{BucketWrite, MvccError, buckets},
 };
@@ -57,16 +57,11 @@ impl Default for IdempotencyTable {
     }
 }
 
-/// Returns the value of `Idempotency.id` for the key of a user. Apply must be safe from collisions that a user makes.
-pub(crate) fn id_of(user: &str, key: &[u8]) -> [u8; 16] {
-    let mut hash = Sha256::new();
-    hash.update(&(user.len() as u64).to_be_bytes());
-    hash.update(user.as_bytes());
-    hash.update(key);
-    let (mut id, user_hash) = ([0; 16], crc32c::crc32c(user.as_bytes()).to_be_bytes());
-    id.copy_from_slice(&hash.finish()[..16]);
-    id[..user_hash.len()].copy_from_slice(&user_hash);
-    id
+/// Returns both halves of the id for the key of a user. Apply must be safe from collisions that a user makes.
+pub(crate) fn id_of(user: &str, key: &[u8]) -> [u64; 2] {
+    let hash = digest(&SHA256, &[&(user.len() as u64).to_be_bytes(), user.as_bytes(), key].concat());
+    let [high, low] = [0, 1].map(|word| u64::from_be_bytes(hash.as_ref().as_chunks().0[word]));
+    [u64::from(crc32c::crc32c(user.as_bytes())) << 32 | high & u64::from(u32::MAX), low]
 }
 
 /// Checks a stored pair. The error describes its damage.
@@ -74,8 +69,14 @@ pub(crate) fn check_record(key: &[u8], value: &[u8]) -> Result<(), String> {
     row::decode(key, value).map(drop)
 }
 
-fn parse_id(request: &Idempotency) -> Result<Id, ApiError> {
-    request.id[..].try_into().map_err(|_| ApiError::Internal("an idempotency key has a malformed id".into()))
+fn id_in(request: &Idempotency) -> Id {
+    (u128::from(request.id_high) << 64 | u128::from(request.id_low)).to_be_bytes()
+}
+
+/// Returns the expiry of a record that is made at a cluster time.
+fn expiry_secs(request: &Idempotency, millis: u64) -> u32 {
+    let secs = millis.div_ceil(1_000) + u64::from(request.ttl_secs.clamp(1, TTL_MAX_SECS));
+    secs.try_into().unwrap_or(u32::MAX)
 }
 
 fn user_of(id: Id) -> UserHash {
@@ -119,7 +120,7 @@ impl IdempotencyTable {
     /// # Errors
     /// Fails if that request was a different one.
     pub(crate) fn find(&self, request: &Idempotency) -> Result<Option<Receipt>, ApiError> {
-        let id = parse_id(request)?;
+        let id = id_in(request);
         let row = self.index[shard_of(id)].get(&id).and_then(|key| self.rows.get(key));
         let Some(record) = row.and_then(|row| row::records(row).find(|record| record.id == id)) else {
             return Ok(None);
@@ -133,21 +134,19 @@ impl IdempotencyTable {
     /// Fails if a request whose key is not in the table must not be executed.
     pub(crate) fn admit(&self, request: &Idempotency) -> Result<(), ApiError> {
         // A repetition may have overtaken this request, and its record may be gone.
-        let earliest_expiry_millis = request.received_millis.saturating_add(u64::from(request.ttl_secs) * 1_000);
-        if u64::from(self.forgotten_secs) * 1_000 >= earliest_expiry_millis {
+        if self.forgotten_secs >= expiry_secs(request, request.received_millis) {
             return Err(ApiError::RequestExpired);
         }
         let free_bytes = request.table_bytes_max.saturating_sub(self.bytes);
-        let held_bytes = self.user_bytes.get(&user_of(parse_id(request)?)).copied().unwrap_or(0);
+        let held_bytes = self.user_bytes.get(&user_of(id_in(request))).copied().unwrap_or(0);
         let has_space = free_bytes > request.table_bytes_max / RESERVE_SHARE || held_bytes < free_bytes;
         if has_space { Ok(()) } else { Err(ApiError::IdempotencyTableFull) }
     }
 
     /// Records the result of an admitted request, at a cluster time.
     pub(crate) fn insert(&mut self, request: &Idempotency, receipt: &Receipt, now_millis: u64) {
-        let Ok(id) = parse_id(request) else { return };
-        let expiry_secs = now_millis.div_ceil(1_000) + u64::from(request.ttl_secs.clamp(1, TTL_MAX_SECS));
-        let key = self.open_row(expiry_secs.try_into().unwrap_or(u32::MAX));
+        let id = id_in(request);
+        let key = self.open_row(expiry_secs(request, now_millis));
         let row = self.rows.entry(key).or_insert_with(|| {
             self.bytes += IDEMPOTENCY_ROW_BYTES;
             Vec::new()

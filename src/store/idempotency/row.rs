@@ -12,7 +12,7 @@ use crate::{
     store::mvcc::{BucketWrite, buckets},
 };
 
-/// See `Idempotency.id`.
+/// The halves of the id in `Idempotency`, in big-endian order.
 pub(super) type Id = [u8; 16];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +64,7 @@ pub(super) fn append(row: &mut Vec<u8>, id: Id, fingerprint: u64, receipt: &Rece
     let before = row.len();
     row.extend_from_slice(&id);
     row.extend_from_slice(&fingerprint.to_be_bytes());
-    row.extend_from_slice(&receipt.encode_length_delimited_to_vec());
+    receipt.encode_length_delimited(row).expect("a vector grows as needed");
     row.len() - before
 }
 

@@ -8,8 +8,8 @@ use crate::base::proto::revgatepb::StepReceipt;
 const TABLE_BYTES_MAX: u64 = 100_000;
 
 fn request(user: &str, key: impl ToString, ttl_secs: u32) -> Idempotency {
-    let id = Bytes::copy_from_slice(&id_of(user, key.to_string().as_bytes()));
-    Idempotency { id, fingerprint: 7, ttl_secs, received_millis: 0, table_bytes_max: TABLE_BYTES_MAX }
+    let [id_high, id_low] = id_of(user, key.to_string().as_bytes());
+    Idempotency { id_high, id_low, fingerprint: 7, ttl_secs, received_millis: 0, table_bytes_max: TABLE_BYTES_MAX }
 }
 
 fn put_receipt(revision: i64) -> Receipt {
@@ -66,7 +66,7 @@ fn a_record_lives_for_its_ttl_and_a_request_that_is_older_is_dropped() {
     assert!(table.find(&request).unwrap().is_some() && table.admit(&request).is_ok());
     table.expire(13_000);
     assert_eq!((table.find(&request), table.bytes()), (Ok(None), 0));
-    assert_eq!(table.admit(&Idempotency { received_millis: 2_500, ..request.clone() }), Err(ApiError::RequestExpired));
+    assert_eq!(table.admit(&Idempotency { received_millis: 2_500, ..request }), Err(ApiError::RequestExpired));
     assert_eq!(table.admit(&Idempotency { received_millis: 3_001, ..request }), Ok(()));
 }
 
@@ -111,7 +111,8 @@ fn the_stored_rows_give_the_same_table() {
 #[test]
 fn a_row_has_the_stored_format_and_its_damage_is_found() {
     let (mut table, mut file) = (IdempotencyTable::default(), File::default());
-    let request = Idempotency { id: Bytes::from_static(b"0123456789abcdef"), ..request("", "", 600) };
+    let [id_high, id_low] = [b"01234567", b"89abcdef"].map(|half| u64::from_be_bytes(*half));
+    let request = Idempotency { id_high, id_low, ..request("", "", 600) };
     table.insert(&request, &put_receipt(5), 1);
     file.store(&mut table);
     let (key, value) = file.0.pop_first().unwrap();
