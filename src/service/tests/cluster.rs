@@ -125,6 +125,8 @@ pub(super) struct Member {
     pub(super) metrics: Metrics,
     pub(super) sync_time: watch::Sender<Duration>,
     pub(super) pause: Pause,
+    /// Index of the first entry that the start has loaded. A follower that lacks it needs a snapshot from this member.
+    pub(super) first_loaded_index: u64,
     power: CancellationToken,
     /// Revision up to which the changes are recorded in the history.
     observed: Mutex<i64>,
@@ -343,7 +345,9 @@ impl Cluster {
         let disks = (disk, LogDisk { sync_time: sync_time.subscribe(), skips_sync, power: power.clone() });
         let transport = Arc::new(Endpoint { id, network: Arc::clone(&self.network), power: power.clone() });
         let engine = (state.store.clone(), Applier::new(state.clone(), &config, &metrics));
-        let consensus = Consensus::start_simulated(self.options(id), transport, disks, engine, metrics.clone(), &pause)
+        let options = self.options(id);
+        let first_loaded_index = state.store.durable_position().index.saturating_sub(options.snapshot_catchup_entries);
+        let consensus = Consensus::start_simulated(options, transport, disks, engine, metrics.clone(), &pause)
             .await
             .expect("I4: the log matches the backend file");
         let services = Services::new(&config, state.clone(), consensus.clone(), link, &metrics);
@@ -363,6 +367,7 @@ impl Cluster {
             metrics,
             sync_time,
             pause,
+            first_loaded_index,
             power,
             observed: revision.into(),
             running,

@@ -258,12 +258,12 @@ impl Run {
         self.until("the member has the snapshot", |_| member.metrics.snapshots_installed.get() > 0).await;
     }
 
-    /// Waits until all members have caught up. A full disk keeps only one segment for a member that is behind. One that
-    /// has missed more gets the space that it names for a snapshot, and no other member gets any.
+    /// Waits until all members have caught up. A member that is beyond the leader's log gets the space that it names for
+    /// a snapshot, and no other member gets any.
     async fn catch_up(&mut self) {
         let has_caught_up = |run: &Run| {
             for member in run.cluster.members() {
-                if missing_bytes(&member) > 0 && run.missed_bytes(&member) > SEGMENT_BYTES {
+                if missing_bytes(&member) > 0 && run.may_need_a_snapshot(&member) {
                     run.resize(member.id, run.volume(member.id).bytes + missing_bytes(&member));
                 }
             }
@@ -272,11 +272,18 @@ impl Run {
         self.until("all members have caught up", has_caught_up).await;
     }
 
-    /// Returns the size of the acknowledged values that a member lacks, if it waits for a snapshot.
+    /// Returns true if a member waits for a snapshot for a documented reason: a full disk keeps only one segment for it,
+    /// and a leader that has restarted has only `--snapshot-catchup-entries` of its older entries.
+    fn may_need_a_snapshot(&self, member: &Member) -> bool {
+        let is_waiting =
+            member.consensus.disk_full_reason().is_some_and(|reason| reason.contains("a snapshot of the leader"));
+        let last_index = member.consensus.status().last_log_index;
+        let lacks_unloaded = self.cluster.leader().is_some_and(|leader| last_index < leader.first_loaded_index);
+        is_waiting && (lacks_unloaded || self.missed_bytes(member) > SEGMENT_BYTES)
+    }
+
+    /// Returns the size of the acknowledged values that a member lacks.
     fn missed_bytes(&self, member: &Member) -> u64 {
-        if !member.consensus.disk_full_reason().is_some_and(|reason| reason.contains("a snapshot of the leader")) {
-            return 0;
-        }
         let puts = self.puts.lock();
         let missed = puts.accepted.iter().filter(|(key, _)| member.state.store.mod_revision(key.as_bytes()).is_none());
         missed.map(|(_, bytes)| *bytes as u64).sum()
