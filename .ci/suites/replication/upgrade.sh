@@ -9,5 +9,5 @@ if [ -z "${REVGATE_OLD_BINARY:-}" ]; then
 fi
 end_of_setup
 
-REVGATE_TEST_BINARY="$REVGATE" run_cargo_tests 4 .ci/cargo test --locked --test it cluster::upgrade:: -- --ignored --show-output
+REVGATE_TEST_BINARY="$REVGATE" run_cargo_tests 5 .ci/cargo test --locked --test it cluster::upgrade:: -- --ignored --show-output
 finish

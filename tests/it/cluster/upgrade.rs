@@ -6,15 +6,19 @@ use std::{
     fs,
     net::{SocketAddr, TcpListener},
     process::Command,
+    time::Instant,
 };
 
 use serde_json::{Value, json};
 
 use super::{
-    harness::{Cluster, WAIT_MAX, try_call},
+    harness::{Cluster, WAIT_MAX, number, try_call},
     membership::Writer,
 };
-use crate::{files::revgate, support::wait_until};
+use crate::{
+    files::revgate,
+    support::{base64, wait_until},
+};
 
 /// Feature level of the released program.
 const RELEASED_LEVEL: u64 = 10;
@@ -122,6 +126,33 @@ fn an_upgrade_and_its_rollback_lose_no_acknowledged_write() {
             writer.step("shrink to 1", &mut cluster, Cluster::shrink_to_one);
         }
     }
+}
+
+#[test]
+#[ignore = "needs a released program: .ci/run upgrade"]
+fn an_upgrade_and_its_rollback_keep_every_lease() {
+    const TTL: i64 = 3_600;
+    let (mut cluster, mut leases) = (Cluster::start_released(3), Vec::new());
+    for (name, is_old) in [("upgrade", false), ("roll back", true), ("upgrade again", false), ("finish", false)] {
+        if name == "finish" {
+            assert_eq!(cluster.command(&["upgrade", "finish"]).0, 0);
+        }
+        for member in 0..3 {
+            let (key, began) = (base64(format!("{name}/{member}")), Instant::now());
+            let id = cluster.call(member, "/v3/lease/grant", &json!({"TTL": TTL}))["ID"].take();
+            cluster.call(member, "/v3/kv/put", &json!({"key": key, "lease": id}));
+            leases.push((id, key, began));
+            cluster.switch(member, is_old);
+            for (id, key, began) in &leases {
+                let lease = cluster.call(member, "/v3/lease/timetolive", &json!({"ID": id, "keys": true}));
+                assert_eq!((number(&lease["grantedTTL"]), &lease["keys"]), (TTL, &json!([key])), "{name}");
+                // The response rounds down.
+                let least = TTL - began.elapsed().as_secs() as i64 - 1;
+                assert!(number(&lease["TTL"]) >= least, "{name}: {lease} has less than {least} s");
+            }
+        }
+    }
+    assert_eq!(cluster.upgrade_status()["feature_level"], revgate::testing::FEATURE_LEVEL);
 }
 
 #[test]
