@@ -1,11 +1,14 @@
 //! Tests of the times and authors of changes, and of reads at a time.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    process::Command,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use chrono::DateTime;
 use serde_json::{Value, json};
 
-use crate::support::{Client, Server, base64, is_omitted, wait_until};
+use crate::support::{Client, Server, base64, binary, is_omitted, wait_until};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -79,6 +82,41 @@ fn changes_keep_their_time_and_author_after_a_crash() {
     let mut client = server.client();
     client.log_in("root", "secret");
     assert_eq!(history(&mut client, "a"), before);
+}
+
+#[test]
+fn the_current_value_keeps_its_time_and_author_through_compactions() {
+    if is_omitted() {
+        return;
+    }
+    let (dir, flags) = (tempfile::tempdir().unwrap(), ["--bcrypt-cost=4"]);
+    let mut server = Server::start_with(dir.path(), &flags);
+    let mut client = server.client();
+    client.enable_auth("secret");
+    client.log_in("root", "secret");
+    write(&mut client, "PUT", "/kv/a", "1");
+    let at = write(&mut client, "PUT", "/kv/a", "2");
+    let current = history(&mut client, "a").remove(0);
+    assert!(current["user"] == "root" && current["time"].is_string(), "{current}");
+    for _ in 0..2 {
+        write(&mut client, "PUT", "/kv/other", "");
+        let revision = client.get("/revision").unwrap().json()["revision"].take();
+        client.call("/v3/kv/compaction", &json!({"revision": revision, "physical": true}));
+        client.call("/v3/maintenance/defragment", &json!({}));
+        server.kill();
+        server = Server::start_with(dir.path(), &flags);
+        client = server.client();
+        client.log_in("root", "secret");
+        assert_eq!(history(&mut client, "a"), std::slice::from_ref(&current));
+        for query in ["meta", "meta&decode", &format!("meta&revision={revision}")] {
+            assert_eq!(client.get(&format!("/kv/a?{query}")).unwrap().json(), current, "{query}");
+        }
+        assert_eq!(client.get(&format!("/revision?at={at}")).unwrap().status, 410);
+        let endpoint = format!("--endpoints=http://{}", server.address());
+        let output = Command::new(binary()).args(["history", "a", "--long", "--user=root:secret", &endpoint]).output();
+        let text = String::from_utf8(output.unwrap().stdout).unwrap();
+        assert!(text.starts_with(&format!("{}  root  ", current["time"].as_str().unwrap())), "{text}");
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::{
-    entry::{Values, write_entry_as},
+    entry::{Values, write_stamped_entry},
     parameters::Parameters,
     problem::{Failure, bad_request, undecodable},
 };
@@ -19,6 +19,7 @@ use crate::{
         kubernetes::{self, DecodeOptions, Decoded},
         proto::mvccpb::KeyValue,
     },
+    store::mvcc::Stamp,
 };
 
 /// A decoded part of a watch ends when its text reaches this size, in bytes. The last message may exceed the limit.
@@ -43,20 +44,26 @@ pub(super) fn memory_bytes(value_bytes: usize) -> usize {
 pub(super) async fn key(
     call: &mut Call,
     kv: KeyValue,
+    stamp: Option<Stamp>,
     show_secrets: bool,
     as_entry: bool,
 ) -> Result<Option<Vec<u8>>, Failure> {
     // Release first: requests that hold memory while they wait for more could deadlock.
     call.memory.release();
     call.memory.reserve(memory_bytes(kv.value.len())).await?;
-    let text = run_blocking(move || Ok(key_text(&kv, show_secrets, as_entry))).await?;
+    let text = run_blocking(move || Ok(key_text(&kv, stamp, show_secrets, as_entry))).await?;
     text.map_err(undecodable)
 }
 
-fn key_text(kv: &KeyValue, show_secrets: bool, as_entry: bool) -> Result<Option<Vec<u8>>, String> {
+fn key_text(
+    kv: &KeyValue,
+    stamp: Option<Stamp>,
+    show_secrets: bool,
+    as_entry: bool,
+) -> Result<Option<Vec<u8>>, String> {
     let mut text = Vec::new();
     if as_entry {
-        write_entry_as(&mut text, kv.into(), Values::Decoded { show_secrets });
+        write_stamped_entry(&mut text, kv.into(), Values::Decoded { show_secrets }, stamp);
     } else {
         let object = match kubernetes::decode(&kv.value, DecodeOptions { mod_revision: kv.mod_revision, show_secrets })
         {

@@ -37,8 +37,14 @@ pub(super) fn write_entry(out: &mut Vec<u8>, kv: KeyValueRef<'_>, with_value: bo
 
 /// Writes an entry with its value in the given form.
 pub(super) fn write_entry_as(out: &mut Vec<u8>, kv: KeyValueRef<'_>, values: Values) {
+    write_stamped_entry(out, kv, values, None);
+}
+
+/// Writes an entry with the time and the author of its version.
+pub(super) fn write_stamped_entry(out: &mut Vec<u8>, kv: KeyValueRef<'_>, values: Values, stamp: Option<Stamp>) {
     let mut entry = Object::begin(out);
     write_fields(&mut entry, kv, values);
+    write_stamp(&mut entry, stamp);
     entry.end();
 }
 

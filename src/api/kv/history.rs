@@ -85,7 +85,7 @@ fn write_page(
                 write::bool(entry.name("deleted"), true);
             }
         }
-        write_stamp(&mut entry, stamps.of(*revision));
+        write_stamp(&mut entry, stamps.of_version(key, *revision));
         entry.end();
         written += 1;
         if values.are_decoded() && out.len() >= HISTORY_BYTES_MAX {

@@ -16,7 +16,7 @@ use super::{
     conditions, content_type,
     context::{Context, forbid_storing, set_etag},
     decode,
-    entry::{Values, write_entry},
+    entry::{Values, write_stamped_entry},
     events::{EventFormat, EventWriter},
     history,
     parameters::WAIT_MAX,
@@ -68,17 +68,19 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
     };
     conditions::check_read(context.headers(), &kv.key, kv.mod_revision)
         .map_err(|failure| failure.read_at(store_revision))?;
+    let stamp = as_entry.then(|| context.api.services.kv.stamps().of_version(&kv.key, kv.mod_revision)).flatten();
     let decoded = match values {
-        Values::Decoded { show_secrets } => Box::pin(decode::key(context.call, kv.clone(), show_secrets, as_entry))
-            .await
-            .map_err(|failure| failure.read_at(store_revision))?,
+        Values::Decoded { show_secrets } => {
+            let text = Box::pin(decode::key(context.call, kv.clone(), stamp.clone(), show_secrets, as_entry)).await;
+            text.map_err(|failure| failure.read_at(store_revision))?
+        }
         _ => None,
     };
     let mut response = if let Some(text) = decoded {
         context.respond(HeaderValue::from_static("application/json"), text, store_revision)
     } else if as_entry {
         let mut entry = Vec::new();
-        write_entry(&mut entry, (&kv).into(), true);
+        write_stamped_entry(&mut entry, (&kv).into(), Values::Raw, stamp);
         entry.push(b'\n');
         context.respond(HeaderValue::from_static("application/json"), entry, store_revision)
     } else {

@@ -38,8 +38,9 @@ async fn reads_and_writes_keys() {
     ] {
         assert_eq!(header(&read.head, name), Some(value), "{name}");
     }
-    let entry = r#"{"key":"app/name","value":"shop","revision":2,"created":2,"version":1}"#;
-    assert_eq!(ask(client, "GET", "/kv/app/name?meta").await, (200, format!("{entry}\n")));
+    let entry = r#"{"key":"app/name","value":"shop","revision":2,"created":2,"version":1,"time":"T"}"#;
+    let (status, meta) = ask(client, "GET", "/kv/app/name?meta").await;
+    assert_eq!((status, mask_times(&meta)), (200, format!("{entry}\n")));
     assert_eq!(client.request("PUT", "/kv/app/name", "", "store").await.status, 200);
     assert_eq!(ask(client, "GET", "/kv/app/name?revision=3").await, (200, "shop".into()));
     assert_eq!(ask(client, "GET", "/kv?key=app%2Fname&stale").await, (200, "store".into()));

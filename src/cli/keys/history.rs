@@ -67,7 +67,7 @@ pub(super) async fn run(client: Client, flags: &HistoryFlags) -> Result<(), Comm
         let target = Target::of(&key);
         let mut source = Stamps::new(&client, kv_path(&target), client.timeout());
         for (stamp, change) in stamps.iter_mut().zip(&history) {
-            *stamp = source.of(change.entry.mod_revision).await;
+            *stamp = source.of_version(change.entry.mod_revision).await;
         }
     }
     let is_long = flags.long || stamps.iter().any(|stamp| stamp.time.is_some());

@@ -71,15 +71,40 @@ impl<'a> Stamps<'a> {
             match read.unwrap_or_else(|_| Err(self.client.timed_out(self.timeout))) {
                 Ok(()) => {}
                 Err(ClientError::Refused { status: 404, .. }) => self.is_supported = false,
-                // A compaction removes the times too.
+                // The revision is compacted.
                 Err(ClientError::Refused { status: 410, .. }) => {}
-                Err(error) => {
-                    tracing::warn!(%error, "failed to read the times of changes");
-                    (self.events, self.paused_until) = (None, Instant::now() + PAUSE);
-                }
+                Err(error) => self.pause(&error),
             }
         }
         if self.last.revision == revision { self.last.clone() } else { Stamp::default() }
+    }
+
+    /// Like [`Stamps::of`], for a single key. Also finds the version from before the compact revision, which no watch reports.
+    pub(super) async fn of_version(&mut self, revision: i64) -> Stamp {
+        #[derive(Deserialize)]
+        struct Page {
+            history: Vec<Stamp>,
+        }
+        let stamp = self.of(revision).await;
+        if stamp.revision == revision || !self.is_supported || self.paused_until > Instant::now() {
+            return stamp;
+        }
+        let path = format!("{}&history&values=false&limit=1&continue={}", self.path, revision + 1);
+        let read = time::timeout(self.timeout, self.client.get_json(&path)).await;
+        match read.unwrap_or_else(|_| Err(self.client.timed_out(self.timeout))) {
+            Ok(Page { history }) => history.into_iter().find(|found| found.revision == revision).unwrap_or(stamp),
+            // Another compaction has removed the version.
+            Err(ClientError::Refused { status: 404 | 410, .. }) => stamp,
+            Err(error) => {
+                self.pause(&error);
+                stamp
+            }
+        }
+    }
+
+    fn pause(&mut self, error: &ClientError) {
+        tracing::warn!(%error, "failed to read the times of changes");
+        (self.events, self.paused_until) = (None, Instant::now() + PAUSE);
     }
 
     async fn read_to(&mut self, revision: i64) -> Result<(), ClientError> {

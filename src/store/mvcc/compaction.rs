@@ -2,9 +2,9 @@
 //!
 //! New reads below the revision are refused immediately. The deletions start once the file contains everything up to
 //! the revision, and reads in progress below it have ended or timed out. First the index drops the old revisions. Then
-//! their records are deleted from bucket `key`, whose other pages are not read. Two marks in bucket `meta`, the same
-//! as etcd's, record the last compaction that was scheduled and the last that finished, so that a restart continues an
-//! unfinished compaction.
+//! their records are deleted from bucket `key`, whose other pages are not read, together with their stamps. Two marks in
+//! bucket `meta`, the same as etcd's, record the last compaction that was scheduled and the last that finished, so that a
+//! restart continues an unfinished compaction.
 //!
 //! While a step runs, another thread may have to wait for the processor. Steps therefore take only about 0.1 ms. Steps
 //! that need the lock of the index run on the backend thread. Deletions run on a low-priority thread, which holds no
@@ -35,7 +35,7 @@ use crate::{
                 progress::{CompactionPhase, CompactionProgress},
             },
             integrity::stored_sums::SummedTx,
-            time::stamps,
+            time::pruning,
         },
     },
 };
@@ -66,7 +66,7 @@ enum Phase {
     Index(ResumeKey),
     /// Deletes the revisions that are no longer in the index from the file, starting at this main revision.
     File(i64),
-    /// Records the end of the compaction, after all deletions.
+    /// Merges the remaining stamps, and records the end of the compaction.
     Finish,
 }
 
@@ -130,8 +130,8 @@ impl Compaction {
             Phase::File(_) => {
                 let per_pause = shared.options.compaction_batch_revisions.max(1).saturating_mul(BATCHES_PER_COMMIT);
                 let (store, file, mut records) = (Arc::clone(shared), db.clone(), mem::take(obsolete));
-                let delete =
-                    move || (records.delete_oldest(&store, &file, per_pause.min(DELETIONS_PER_COMMIT)), records);
+                let count_max = per_pause.min(DELETIONS_PER_COMMIT);
+                let delete = move || (records.delete_oldest(&store, &file, revision, count_max), records);
                 let deleted;
                 (deleted, *obsolete) = if shared.backend.debt.is_awaited() { delete() } else { helper.run(delete) };
                 let share = deleted? as f64 / per_pause as f64;
@@ -140,12 +140,17 @@ impl Compaction {
             }
             Phase::Finish => {
                 let (mut tx, mark) = (SummedTx::begin(db)?, Revision { main: revision, sub: 0 }.encode());
-                if !stamps::compact(&db.read()?, &mut tx, revision)? {
-                    shared.commit(tx)?;
-                    return Ok(Some(shared.options.compaction_sleep));
+                let merged = pruning::merge(shared, &db.read()?, &mut tx, (obsolete.stamps_merged_below, revision))?;
+                if merged.is_complete {
+                    tx.write(buckets::META, buckets::FINISHED_COMPACTION, Some(&mark))?;
                 }
-                tx.write(buckets::META, buckets::FINISHED_COMPACTION, Some(&mark))?;
-                shared.commit(tx)?;
+                if merged.is_complete || merged.has_written {
+                    shared.commit(tx)?;
+                }
+                obsolete.stamps_merged_below = merged.next;
+                if !merged.is_complete {
+                    return Ok(Some(if merged.has_written { shared.options.compaction_sleep } else { Duration::ZERO }));
+                }
                 shared.publish_file_metrics(db);
                 let took = shared.metrics.time.now().saturating_sub(self.started);
                 shared.metrics.compaction_total_duration.observe(took.as_secs_f64() * 1_000.0);

@@ -9,7 +9,7 @@ use crate::store::{
     bolt,
     mvcc::{
         MvccError, Revision, backend::allocation::is_disk_full, index::KeyState, integrity::stored_sums::SummedTx,
-        read::values::KeyBucket, shared::Shared,
+        read::values::KeyBucket, shared::Shared, time::pruning,
     },
 };
 
@@ -43,6 +43,8 @@ pub(in crate::store::mvcc) struct ObsoleteRecords {
     names: BinaryHeap<Reverse<RecordName>>,
     /// Revision below which the file may lack obsolete puts, because a commit on a full disk has left them out.
     omitted_below: i64,
+    /// Revision from which a compaction merges stamps. It begins at 0, because etcd may have compacted the file.
+    pub(super) stamps_merged_below: i64,
 }
 
 impl ObsoleteRecords {
@@ -75,15 +77,17 @@ impl ObsoleteRecords {
         self.names.peek().map(|Reverse(name)| name.main)
     }
 
-    /// Deletes up to `count_max` records in one commit, and returns their number. After an error, all of them remain.
+    /// Deletes up to `count_max` records and their stamps in one commit, and returns their number. After an error, all
+    /// of them remain.
     pub(in crate::store::mvcc) fn delete_oldest(
         &mut self,
         shared: &Shared,
         db: &bolt::Db,
+        compacted: i64,
         count_max: usize,
     ) -> Result<usize, MvccError> {
         let mut oldest = Vec::from_iter(iter::from_fn(|| self.names.pop()).take(count_max).map(|Reverse(name)| name));
-        while let Err(error) = self.delete(shared, db, &oldest) {
+        while let Err(error) = self.delete(shared, db, compacted, &oldest) {
             // A commit copies the neighbours of its records. On a full disk, a smaller one may still fit.
             let is_full = matches!(&error, MvccError::Bolt(error) if is_disk_full(error));
             self.names.extend(oldest.drain(if is_full { oldest.len() / 2 } else { 0 }..).map(Reverse));
@@ -97,7 +101,7 @@ impl ObsoleteRecords {
         Ok(oldest.len())
     }
 
-    fn delete(&self, shared: &Shared, db: &bolt::Db, names: &[RecordName]) -> Result<(), MvccError> {
+    fn delete(&self, shared: &Shared, db: &bolt::Db, compacted: i64, names: &[RecordName]) -> Result<(), MvccError> {
         let (mut tx, mut deleted) = (SummedTx::begin(db)?, 0);
         for part in names.chunks(DELETIONS_PER_PAUSE) {
             if db.is_cold() {
@@ -113,6 +117,7 @@ impl ObsoleteRecords {
             }
             thread::sleep(DELETION_PAUSE);
         }
+        pruning::prune(&db.read()?, &mut tx, &Vec::from_iter(names.iter().map(|name| name.revision())), compacted)?;
         shared.commit(tx)?;
         shared.metrics.compaction_keys.inc_by(deleted);
         shared.publish_file_metrics(db);

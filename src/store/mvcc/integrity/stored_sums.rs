@@ -52,6 +52,12 @@ impl StoredSums {
     pub(in crate::store::mvcc) fn is_written(&self) -> bool {
         self.is_written
     }
+
+    /// Returns true if bucket `key` has a record in one of the blocks of some main revisions.
+    pub(in crate::store::mvcc) fn may_have_record(&self, first: i64, last: i64) -> bool {
+        let next = self.sums.blocks.range(checksum::block_of(first).0..).next();
+        next.is_some_and(|(block, _)| *block <= checksum::block_of(last).0)
+    }
 }
 
 /// Returns the term that a block adds to its total. A block without records is not stored.

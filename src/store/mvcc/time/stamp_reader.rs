@@ -65,8 +65,17 @@ impl StampReader<'_> {
     /// Returns the stamp of a revision in the history. A damaged stamp is reported as a fault, and counts as missing.
     pub(crate) fn of(&mut self, revision: i64) -> Option<Stamp> {
         let run = self.run_from(revision).ok()?.filter(|run| run.first <= revision)?;
-        // Members delete compacted records at different times.
+        // A run below the compact revision also covers revisions that were not its own.
         (revision >= self.store.compact_revision()).then_some(run.stamp)
+    }
+
+    /// Returns the stamp of a stored version of a key, even if that version is older than the compact revision.
+    pub(crate) fn of_version(&mut self, key: &[u8], revision: i64) -> Option<Stamp> {
+        let run = self.run_from(revision).ok()?.filter(|run| run.first <= revision)?;
+        // A compaction may have removed the version since the caller has read it. The index loses it before the file.
+        let revisions = self.store.shared().revisions.read();
+        let found = revisions.index.states(key).binary_search_by_key(&revision, |state| state.revision().main);
+        found.is_ok().then_some(run.stamp)
     }
 
     /// Returns the first known time in the history, in milliseconds since the Unix epoch.

@@ -20,9 +20,7 @@ use crate::{
 };
 
 /// Maximum number of runs in a record.
-const RECORD_RUNS_MAX: usize = 128;
-/// Maximum number of records that one commit of a compaction deletes.
-const DELETED_RECORDS_MAX: usize = 1_000;
+pub(super) const RECORD_RUNS_MAX: usize = 128;
 const SUM_BYTES: usize = size_of::<u64>();
 
 /// The time and the author of a revision.
@@ -139,7 +137,7 @@ fn encode(runs: &[StampRun]) -> ([u8; 8], Vec<u8>) {
 }
 
 /// Returns the runs of a record, oldest first.
-fn decode(name: &[u8], stored: &[u8]) -> Result<Vec<StampRun>, MvccError> {
+pub(super) fn decode(name: &[u8], stored: &[u8]) -> Result<Vec<StampRun>, MvccError> {
     let runs = || {
         let (encoded, sum) = stored.split_last_chunk::<SUM_BYTES>()?;
         (checksum::of_pair(name, encoded).to_be_bytes() == *sum).then_some(())?;
@@ -171,23 +169,4 @@ pub(in crate::store::mvcc) fn verify(tx: &bolt::ReadTx) -> Result<(), MvccError>
         decode(name, record)?;
     }
     Ok(())
-}
-
-/// Deletes some records that end below a revision. Returns true if no such record is left. The newest record stays,
-/// because the time of later revisions must not be lower after a restart.
-pub(in crate::store::mvcc) fn compact(
-    before: &bolt::ReadTx,
-    tx: &mut SummedTx<'_>,
-    revision: i64,
-) -> Result<bool, MvccError> {
-    let Some(mut cursor) = before.bucket(buckets::STAMPS)?.map(|bucket| bucket.cursor()) else { return Ok(true) };
-    let mut oldest = cursor.next()?;
-    for _ in 0..DELETED_RECORDS_MAX {
-        let Some((name, _)) = oldest.filter(|(name, _)| **name < revision.to_be_bytes()[..]) else { return Ok(true) };
-        oldest = cursor.next()?;
-        if oldest.is_some() {
-            tx.write(buckets::STAMPS, name, None)?;
-        }
-    }
-    Ok(false)
 }
