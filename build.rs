@@ -60,6 +60,8 @@ const IMPLEMENTED_BY_HAND: [&str; 10] = [
 ];
 /// Packages whose messages have a JSON mapping.
 const JSON_PACKAGES: [&str; 5] = ["mvccpb", "authpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
+/// Fields from this number on are only for the log, and have no JSON mapping.
+const LOG_FIELD_NUMBER_MIN: u32 = 20_000;
 /// Messages whose JSON is on a hot path.
 const FREQUENT_MESSAGES: [&str; 6] =
     ["PutRequest", "RangeRequest", "DeleteRangeRequest", "TxnRequest", "RequestOp", "Compare"];
@@ -86,6 +88,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut config = prost_build::Config::new();
     config.boxed(".peerpb.ControlResponse.response.report").boxed(".revgatepb.Command.extension");
     config.boxed(".peerpb.Frame.content.response").boxed(".peerpb.Profile.report").btree_map([".peerpb.Profile"]);
+    config.boxed(".etcdserverpb.RequestOp.request.request_copy");
     // Encoding a `Bytes` clones it, which would cost each entry an allocation for its time.
     let pool = compiler.descriptor_pool();
     let with_bytes = pool.all_messages().filter(|message| message.name() != "EntryTime");
@@ -225,7 +228,7 @@ fn json(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let mut rewriters = String::new();
     for message in pool.all_messages().filter(|message| JSON_PACKAGES.contains(&message.package_name())) {
         let (mut reads, mut writes) = (String::new(), String::new());
-        for (index, field) in message.fields().enumerate() {
+        for (index, field) in message.fields().filter(|field| field.number() < LOG_FIELD_NUMBER_MIN).enumerate() {
             let (name, json_name) = (field.name(), field.json_name());
             let names = if name == json_name { format!("{name:?}") } else { format!("{name:?} | {json_name:?}") };
             let (read, write) = field_mapping(&message, index, &field);

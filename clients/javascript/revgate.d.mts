@@ -23,6 +23,8 @@ export type Condition = {
     value: Value;
 } | {
     exists: boolean;
+} | {
+    unchanged_since: number;
 });
 export type Step = {
     put: string;
@@ -37,11 +39,23 @@ export type Step = {
     add: string;
     value: number | bigint;
     ttl?: number;
+} | {
+    move: string;
+    to: string;
+    replace?: boolean;
+} | {
+    copy: string;
+    to: string;
+    replace?: boolean;
+    revision?: number;
+    leases?: "keep" | "drop" | "drop_ended";
+    except?: string[];
 };
 export type Committed = {
     revision: number;
     results: (Partial<Entry & {
         keys: Entry[];
+        updated: number;
         deleted: number;
         omitted: true;
     }> | null)[];

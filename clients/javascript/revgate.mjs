@@ -11,10 +11,11 @@
  * @typedef {{key: string, value: Value, revision: number, created: number, version: number, lease?: string}} Entry
  * @typedef {{idempotencyKey?: string}} WriteOptions Calls with the same key take effect once, and get the same result.
  * @typedef {WriteOptions & {ifRevision?: number, ttl?: number}} PutOptions With `ifRevision: 0`, the key must not exist.
- * @typedef {{key: string} & ({revision: number} | {value: Value} | {exists: boolean})} Condition
+ * @typedef {{key: string} & ({revision: number} | {value: Value} | {exists: boolean} | {unchanged_since: number})} Condition
  * @typedef {{put: string, value: Value, ttl?: number, lease?: string} | {delete: string} | {get: string}
- *   | {add: string, value: number | bigint, ttl?: number}} Step
- * @typedef {{revision: number, results: (Partial<Entry & {keys: Entry[], deleted: number, omitted: true}> | null)[]}} Committed
+ *   | {add: string, value: number | bigint, ttl?: number} | {move: string, to: string, replace?: boolean}
+ *   | {copy: string, to: string, replace?: boolean, revision?: number, leases?: "keep" | "drop" | "drop_ended", except?: string[]}} Step
+ * @typedef {{revision: number, results: (Partial<Entry & {keys: Entry[], updated: number, deleted: number, omitted: true}> | null)[]}} Committed
  *
  * @typedef {object} State
  * @property {ReadonlyMap<string, Value>} keys The folder at `revision`. Both maps change when you take the next state.
@@ -1174,7 +1175,7 @@ const isTemporary = ({ code, status }) =>
 /** @type {(error: unknown) => boolean} */
 const isDenied = (error) => isRefused(error, "unauthenticated", "forbidden", "bad_request");
 /** The store records these refusals under the key, so they hold for all attempts. @type {(error: unknown) => boolean} */
-const isRecorded = (error) => isRefused(error, "changed", "not_a_number", "not_found");
+const isRecorded = (error) => isRefused(error, "changed", "exists", "has_lease", "not_a_number", "not_found");
 /** Version 1.2 has no code for this refusal. @type {(error: Problem) => boolean} */
 const isKeyUnsupported = ({ code, detail }) =>
   code === "idempotency_unsupported" || (code === "bad_request" && /idempotency_ttl|idempotency-key/.test(detail));

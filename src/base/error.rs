@@ -8,6 +8,8 @@
 use hyper::StatusCode;
 use thiserror::Error;
 
+use super::memory::{COPY_BYTES_MAX, COPY_KEYS_MAX};
+
 /// Defines [`Code`]. Each row contains the variant, gRPC's number and name, and the HTTP status.
 macro_rules! codes {
     ($($code:ident = $number:literal, $name:literal, $http_status:literal;)*) => {
@@ -107,6 +109,26 @@ pub(crate) enum ApiError {
     /// The sum of an addition to this key is too large.
     #[error("The value of '{0}' would exceed 64 bits.")]
     Overflow(String),
+    #[error("There is nothing to copy or move at '{0}'. Nothing was written.")]
+    SourceMissing(String),
+    #[error("'{0}' has a lease. Say whether its copy must keep or drop that lease. Nothing was written.")]
+    SourceLeased(String),
+    #[error("The destination '{0}' exists. Replace it, or choose another name. Nothing was written.")]
+    DestinationExists(String),
+    /// The sources or the destinations of a txn have this size.
+    #[error(
+        "The copy or move covers {keys} keys and {bytes} bytes, but one revision can have {COPY_KEYS_MAX} keys and \
+         {COPY_BYTES_MAX} bytes. Take its subfolders one by one. Nothing was written."
+    )]
+    CopyTooLarge { keys: u64, bytes: u64 },
+    #[error(
+        "The copy or move changes {keys} keys and {bytes} bytes, but the memory of this member holds about {keys_max} \
+         such changes. Take its subfolders one by one, or raise the memory limit. Nothing was written."
+    )]
+    CopyExceedsMemory { keys: u64, bytes: u64, keys_max: u64 },
+    /// The changes of a txn's copies exceed their allowance.
+    #[error("Other clients kept changing the folders of the copy or move. Send it again. Nothing was written.")]
+    CopyOutgrown,
     /// A later request owns the lease of this one.
     #[error("A later request with the same claim has replaced this one.")]
     Replaced,
@@ -345,6 +367,13 @@ pub(crate) enum ApiError {
 /// The end of each refusal by the quota of a prefix.
 pub(crate) const QUOTA_ADVICE: &str = "or raise the limit with revgate quota set";
 
+/// Returns the name of a key for an error. A long name is cut.
+pub(crate) fn shown_name(name: &[u8]) -> String {
+    const SHOWN_BYTES_MAX: usize = 256;
+    let (shown, rest) = name.split_at(name.len().min(SHOWN_BYTES_MAX));
+    String::from_utf8_lossy(shown).into_owned() + if rest.is_empty() { "" } else { "..." }
+}
+
 impl ApiError {
     /// Returns true if a write that failed with this error has changed nothing. After any other error, the outcome is
     /// unknown: the write may have been applied, or may still be applied.
@@ -383,6 +412,9 @@ impl ApiError {
             | ApiError::TooManyLeases(_)
             | ApiError::NotANumber(_)
             | ApiError::Overflow(_)
+            | ApiError::SourceLeased(_)
+            | ApiError::CopyTooLarge { .. }
+            | ApiError::CopyExceedsMemory { .. }
             | ApiError::Replaced
             | ApiError::IdempotencyMismatch
             | ApiError::MemberUrlsInvalid
@@ -406,6 +438,7 @@ impl ApiError {
             | ApiError::QuotaExceeded(_)
             | ApiError::RateExceeded(_)
             | ApiError::IdempotencyTableFull
+            | ApiError::CopyOutgrown
             | ApiError::BackendBusy
             | ApiError::DefragmentFailed(_)
             // Clients back off after this code (HTTP 429), but give up or fail over after Unknown, which etcd returns.
@@ -415,11 +448,13 @@ impl ApiError {
             | ApiError::FutureRevision
             | ApiError::LeaseTtlTooLarge => Code::OutOfRange,
             ApiError::LeaseNotFound
+            | ApiError::SourceMissing(_)
             | ApiError::NoSuchPath(_)
             | ApiError::MemberNotFound
             | ApiError::NoElectionLeader
             | ApiError::UnknownService => Code::NotFound,
             ApiError::MemberExists
+            | ApiError::DestinationExists(_)
             | ApiError::PeerUrlExists
             | ApiError::TooManyLearners
             | ApiError::MemberNotLearner

@@ -44,6 +44,10 @@ pub(crate) const SORTED_BYTES_MAX: usize = if cfg!(test) { 8 << 20 } else { 64 <
 pub(crate) const RESERVED_RESPONSE_BYTES_MAX: u64 = 64 << 20;
 /// Maximum size of the response to one command or txn, in bytes.
 pub(crate) const RESPONSE_BYTES_MAX: u64 = if cfg!(test) { 200_000 } else { 32 * 1024 * 1024 };
+/// Maximum number of keys in the sources of a txn's copies, and in their destinations.
+pub(crate) const COPY_KEYS_MAX: u64 = if cfg!(test) { 300 } else { 100_000 };
+/// Like [`COPY_KEYS_MAX`], for the size of their names and values, in bytes.
+pub(crate) const COPY_BYTES_MAX: u64 = if cfg!(test) { 4 << 20 } else { 64 << 20 };
 /// Maximum size of all responses that clients have not received yet, in bytes.
 pub(crate) const RESPONSES_BYTES_MAX: u64 = 4 * RESPONSE_BYTES_MAX;
 /// Responses to writes below this size do not count towards [`RESPONSES_BYTES_MAX`]: the limit on concurrent requests

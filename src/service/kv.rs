@@ -303,6 +303,15 @@ impl KvService {
         request: pb::TxnRequest,
     ) -> Result<UnaryResponse<pb::TxnResponse>, ApiError> {
         validate::check_txn(&request, self.txn_ops_max)?;
+        self.valid_txn(caller, request).await
+    }
+
+    /// Like [`KvService::txn`], for a request that has passed its validation.
+    async fn valid_txn(
+        &self,
+        caller: &Caller,
+        request: pb::TxnRequest,
+    ) -> Result<UnaryResponse<pb::TxnResponse>, ApiError> {
         let mut answer = if validate::is_read_only(&request) {
             self.read_only_txn(caller, request).await?.into()
         } else {
@@ -319,6 +328,10 @@ impl KvService {
         let permissions = self.core.permissions(caller)?;
         apply::authorize_txn(&permissions, &state.lessor, &request)?;
         let store = state.store.clone();
+        // So many steps could read a large folder for hours.
+        if request.compare.len().max(request.success.len()) > self.txn_ops_max {
+            apply::estimate_work(&store, &Request::Txn(request.clone()), &|_| 0)?;
+        }
         let is_long = self.prepare(&store, caller.client_key, &queries_of(&request)).await;
         let read = move || apply::evaluate_read_only(&store, &request);
         let response = self.read(caller.client_key, is_long, read).await?;
@@ -391,6 +404,10 @@ fn queries_of(request: &pb::TxnRequest) -> Vec<RangeQuery> {
         .map(|compare| RangeQuery::all(KeyRange::new(compare.key.clone(), compare.range_end.clone())));
     let read = request.success.iter().chain(&request.failure).filter_map(|op| match &op.request {
         Some(request_op::Request::RequestRange(range)) => Some(apply::range_query(range)),
+        Some(request_op::Request::RequestChangedKeys(read)) => Some(RangeQuery {
+            keys_only: true,
+            ..RangeQuery::all(KeyRange::new(read.key.clone(), read.range_end.clone()))
+        }),
         _ => None,
     });
     compared.chain(read).collect()

@@ -1568,7 +1568,7 @@ def _is_temporary(error: RevgateError) -> bool:
 
 def _is_recorded(error: RevgateError) -> bool:
     """Returns True for a refusal that the server records, so that it holds for all attempts with the key."""
-    return bool(error.problem) and error.code in ("changed", "not_a_number", "not_found")
+    return bool(error.problem) and error.code in ("changed", "exists", "has_lease", "not_a_number", "not_found")
 
 
 def _may_pass(error: RevgateError) -> bool:

@@ -46,6 +46,11 @@ pub(super) struct Problem {
     /// Kind of the exceeded limit of a quota.
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<&'static str>,
+    /// Size of a copy that is too large.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keys: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes: Option<u64>,
     /// Entries of the keys whose conditions failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     failed: Option<Box<RawValue>>,
@@ -73,6 +78,8 @@ impl Problem {
             revision,
             compact_revision,
             limit: None,
+            keys: None,
+            bytes: None,
             failed,
             header,
             read_revision: None,
@@ -136,6 +143,8 @@ pub(super) fn of_service(error: &ApiError, advice: Option<String>, api: &Api, ki
             (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded")
         }
         (ApiError::NotANumber(_) | ApiError::Overflow(_), _) => (StatusCode::CONFLICT, "not_a_number"),
+        (ApiError::SourceLeased(_), _) => (StatusCode::CONFLICT, "has_lease"),
+        (ApiError::DestinationExists(_), _) => (StatusCode::PRECONDITION_FAILED, "exists"),
         (ApiError::Replaced, _) => (StatusCode::CONFLICT, "replaced"),
         (ApiError::IdempotencyMismatch, _) => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_mismatch"),
         (ApiError::IdempotencyUnsupported(_), _) => (StatusCode::BAD_REQUEST, "idempotency_unsupported"),
@@ -144,6 +153,8 @@ pub(super) fn of_service(error: &ApiError, advice: Option<String>, api: &Api, ki
             ApiError::RequestTooLarge
             | ApiError::MessageTooLarge { .. }
             | ApiError::LimitExceeded(_)
+            | ApiError::CopyTooLarge { .. }
+            | ApiError::CopyExceedsMemory { .. }
             | ApiError::TooManyLeases(_),
             _,
         ) => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
@@ -171,6 +182,9 @@ pub(super) fn of_service(error: &ApiError, advice: Option<String>, api: &Api, ki
             Problem { limit: Some("rate"), ..problem }.with_header(RETRY_AFTER, reply::RETRY_AFTER_SECS)
         }
         _ if matches!(error, ApiError::QuotaExceeded(_)) => Problem { limit: Some("size"), ..problem },
+        _ if let ApiError::CopyTooLarge { keys, bytes } | ApiError::CopyExceedsMemory { keys, bytes, .. } = *error => {
+            Problem { keys: Some(keys), bytes: Some(bytes), ..problem }
+        }
         StatusCode::UNAUTHORIZED => {
             // `Basic` would make a browser open its login dialog, even for a request of a script.
             let scheme = if is_script { "Bearer" } else { "Basic realm=\"revgate\"" };

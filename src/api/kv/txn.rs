@@ -18,15 +18,18 @@ use super::{
 use crate::{
     api::{
         pipeline::call::within,
-        request::{limits::BODY_READ_MAX, writes},
+        request::{
+            limits::{BODY_READ_MAX, MEMORY_PER_BODY_BYTE},
+            writes,
+        },
         websocket::Client,
     },
-    base::error::ApiError,
-    service::{
-        IdempotencyKey, Txn, Write, WriteResult,
-        simple_txn::{self, TxnError},
-    },
+    base::{error::ApiError, memory::costs::TXN_ITEM_BYTES},
+    service::{IdempotencyKey, Txn, Write, WriteResult, simple_txn},
 };
+
+/// A body of up to this size has so few steps that the memory of a call covers them, in bytes.
+const SHORT_BODY_BYTES_MAX: usize = 1_024;
 
 pub(super) async fn execute(mut context: Context<'_>, body: Body) -> Result<Response, Failure> {
     let key = idempotency::take(&mut context)?;
@@ -69,12 +72,13 @@ fn check(context: &Context<'_>) -> Result<(), Failure> {
 async fn run(context: &mut Context<'_>, body: Body, key: Option<IdempotencyKey>) -> Result<WriteResult, Failure> {
     let body = context.read_body(body).await?;
     let api = context.api;
-    let parse = || simple_txn::parse(&body, api.limits.items_max, |id| api.services.lease.resolve(id));
-    let (request, extension) = match parse() {
-        Ok(parsed) => parsed,
-        Err(TxnError::TooManyItems) => return Err(ApiError::TooManyOps.into()),
-        Err(TxnError::Invalid(reason)) => return Err(bad_request(format!("The body is not a transaction: {reason}."))),
-    };
+    let invalid = |reason| bad_request(format!("The body is not a transaction: {reason}."));
+    if body.len() > SHORT_BODY_BYTES_MAX {
+        let items = simple_txn::count_items(&body, api.services.kv.steps_max()).map_err(invalid)?;
+        context.call.reserve_parsed(body.len() * MEMORY_PER_BODY_BYTE + items * TXN_ITEM_BYTES).await?;
+    }
+    let parse = || simple_txn::parse(&body, |id| api.services.lease.resolve(id));
+    let (request, extension) = parse().map_err(invalid)?;
     match context.call.write(Write::Txn(Box::new(Txn { request, extension })), key).await {
         // Parses the body again, so that a permitted request needs no copy of its steps.
         Err(ApiError::PermissionDenied) if let Ok((request, _)) = parse() => {

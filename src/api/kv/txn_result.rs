@@ -24,7 +24,7 @@ pub(crate) fn results(response: &TxnResponse, forms: &[ResultForm], extension: &
     text
 }
 
-/// Writes the result of a step: the entries of a folder, the entry of a key or `null`, the number of deleted keys, or
+/// Writes the result of a step: the entries of a folder, the entry of a key or `null`, the numbers of changed keys, or
 /// the lease that a put has created.
 fn write_result(out: &mut Vec<u8>, op: &ResponseOp, form: ResultForm, extension: &Extension) {
     match &op.response {
@@ -43,6 +43,13 @@ fn write_result(out: &mut Vec<u8>, op: &ResponseOp, form: ResultForm, extension:
         Some(OpResponse::ResponseDeleteRange(delete)) => {
             let mut object = Object::begin(out);
             write::number(object.name("deleted"), delete.deleted);
+            object.end();
+        }
+        Some(OpResponse::ResponseCopy(copied)) => {
+            let mut object = Object::begin(out);
+            write::number(object.name("created"), copied.created);
+            write::number(object.name("updated"), copied.updated);
+            write::number(object.name("deleted"), copied.deleted);
             object.end();
         }
         _ => {
@@ -65,10 +72,10 @@ pub(super) fn failed_entries(compare: &[Compare], responses: &[ResponseOp]) -> V
     let mut array = Array::begin(&mut entries);
     for (compare, first) in simple_txn::failed_conditions(compare, responses) {
         match first {
-            Some(kv) => write_entry(array.item(), kv.into(), true),
-            None => {
+            Some(kv) if kv.mod_revision > 0 => write_entry(array.item(), kv.into(), !compare.is_unchanged_since()),
+            _ => {
                 let mut entry = Object::begin(array.item());
-                write_key(&mut entry, &compare.key);
+                write_key(&mut entry, first.map_or(&compare.key, |deleted| &deleted.key));
                 write::number(entry.name("revision"), 0);
                 entry.end();
             }

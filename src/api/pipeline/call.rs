@@ -252,6 +252,11 @@ impl Call {
         Ok(body)
     }
 
+    /// Waits until the request may use `bytes` in total for its parsed form.
+    pub(crate) async fn reserve_parsed(&mut self, bytes: usize) -> Result<(), ApiError> {
+        self.memory.reserve(bytes).await
+    }
+
     /// Accepts a complete request, unless the member shuts down. Only such a request delays a shutdown: a slow upload
     /// must not.
     pub(crate) fn request_received(&mut self, bytes: usize) -> Result<(), ApiError> {

@@ -207,6 +207,6 @@ impl Request for TxnRequest {
     }
 
     fn response_memory(&self, services: &Services) -> usize {
-        services.kv.txn_memory(self)
+        services.kv.txn_memory(self, services.kv.txn_ops_max())
     }
 }

@@ -108,7 +108,7 @@ pub(crate) fn is_unknown(compare: &Compare) -> bool {
 /// Returns true if the operand of a compare belongs to another target. The compare would use 0 instead.
 pub(crate) fn ignores_its_operand(compare: &Compare) -> bool {
     let (target, is_zero) = match &compare.target_union {
-        None => return false,
+        None | Some(TargetUnion::UnchangedSince(_)) => return false,
         Some(TargetUnion::Version(operand)) => (CompareTarget::Version, *operand == 0),
         Some(TargetUnion::CreateRevision(operand)) => (CompareTarget::Create, *operand == 0),
         Some(TargetUnion::ModRevision(operand)) => (CompareTarget::Mod, *operand == 0),

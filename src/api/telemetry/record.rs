@@ -16,7 +16,10 @@ use crate::{
         proto::etcdserverpb::{self as pb, request_op::Request as Operation},
     },
     service::{Add, Write},
-    store::limits::{Client, LogLimit, LoggedRange},
+    store::{
+        limits::{Client, LogLimit, LoggedRange},
+        mvcc::KeyRange,
+    },
 };
 
 /// Longest key prefix in a log line, in bytes.
@@ -223,7 +226,11 @@ impl CallRecord {
             Some(Operation::RequestRange(range)) => Some(LoggedRange::new(&range.key, &range.range_end)),
             Some(Operation::RequestPut(put)) => Some(LoggedRange::new(&put.key, &[])),
             Some(Operation::RequestDeleteRange(range)) => Some(LoggedRange::new(&range.key, &range.range_end)),
-            Some(Operation::RequestTxn(_)) | None => None,
+            Some(Operation::RequestCopy(copy)) => Some(match KeyRange::of_name(&copy.destination) {
+                KeyRange::Bounded { start, end } => LoggedRange::new(&start, &end),
+                _ => LoggedRange::new(&copy.destination, &[]),
+            }),
+            Some(Operation::RequestTxn(_) | Operation::RequestChangedKeys(_)) | None => None,
         });
         self.details.range = operation;
         self.details.compares = Some(request.compare.len());

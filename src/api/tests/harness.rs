@@ -41,11 +41,18 @@ pub(super) struct MemberOptions {
     pub(super) transport: Transport,
     pub(super) tls: Option<Tls>,
     pub(super) tracing: Option<Tracing>,
+    pub(super) request_bytes_max: usize,
 }
 
 impl Default for MemberOptions {
     fn default() -> MemberOptions {
-        MemberOptions { connections_max: 64, transport: Transport::default(), tls: None, tracing: None }
+        MemberOptions {
+            connections_max: 64,
+            transport: Transport::default(),
+            tls: None,
+            tracing: None,
+            request_bytes_max: REQUEST_BYTES_MAX,
+        }
     }
 }
 
@@ -88,7 +95,6 @@ fn config(dir: &std::path::Path) -> Settings {
         advertise_client_urls: vec!["http://127.0.0.1:2379".into()],
         initial_cluster: [("default".into(), vec!["http://127.0.0.1:2380".into()])].into(),
         wal_segment_bytes: 1 << 20,
-        request_bytes_max: REQUEST_BYTES_MAX,
         connections_max: 64,
         compaction_sleep_interval: Duration::from_millis(10),
         warning_apply_duration: Duration::from_millis(100),
@@ -107,9 +113,9 @@ impl Member {
     }
 
     pub(super) async fn with(options: MemberOptions) -> Member {
-        let MemberOptions { connections_max, transport, tls, tracing } = options;
+        let MemberOptions { connections_max, transport, tls, tracing, request_bytes_max } = options;
         let dir = tempfile::tempdir().unwrap();
-        let config = config(dir.path());
+        let config = Settings { request_bytes_max, ..config(dir.path()) };
         let metrics = Metrics::new();
         let disk = Arc::new(RealDisk);
         let clock = Arc::new(SystemClock::new());

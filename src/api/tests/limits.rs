@@ -59,8 +59,8 @@ async fn reserves_no_memory_for_a_txn_with_too_many_operations() {
         TxnRequest { success: vec![op; ops], ..Default::default() }
     };
     let kv = &member.server.api.services.kv;
-    assert!(kv.txn_memory(&txn(128)) > 0);
-    assert_eq!(kv.txn_memory(&txn(129)), 0);
+    assert!(kv.txn_memory(&txn(128), 128) > 0);
+    assert_eq!(kv.txn_memory(&txn(129), 128), 0);
     member.stop().await;
 }
 

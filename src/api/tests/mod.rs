@@ -4,6 +4,8 @@
 
 mod auth;
 mod console;
+mod copies;
+mod copy_model;
 mod decisions;
 mod grpc;
 mod harness;

@@ -76,6 +76,14 @@ pub(crate) const fn deletion_bytes(keys: u64, name_bytes: u64) -> u64 {
     576 * keys + 8 * name_bytes
 }
 
+/// Like [`deletion_bytes`], for the puts of a copy. A value is also in the pages that its commit leaves half empty.
+pub(crate) const fn copied_bytes(keys: u64, name_bytes: u64, value_bytes: u64) -> u64 {
+    deletion_bytes(keys, name_bytes) + 6 * value_bytes
+}
+
+/// A step or a condition of a transaction, from its parsed form to its result.
+pub(crate) const TXN_ITEM_BYTES: usize = 1024;
+
 /// Returns the memory of a list of names or numbers in a response, with its text.
 pub(crate) const fn list_bytes(items: u64, name_bytes: u64) -> u64 {
     72 * items + 3 * name_bytes

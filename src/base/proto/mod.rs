@@ -7,6 +7,7 @@
 
 pub(crate) mod backup;
 mod command_batch;
+mod copy;
 mod extension;
 pub(crate) mod profile;
 mod secrets;
@@ -19,3 +20,11 @@ include!(concat!(env!("OUT_DIR"), "/packages.rs"));
 /// Descriptors of all .proto files, for reflection.
 #[cfg(test)]
 pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// Returns the fields of a message that the API shows.
+#[cfg(test)]
+pub(crate) fn api_fields(
+    fields: impl Iterator<Item = prost_reflect::FieldDescriptor>,
+) -> impl Iterator<Item = prost_reflect::FieldDescriptor> {
+    fields.filter(|field| field.number() < 20_000)
+}

@@ -1,4 +1,4 @@
-//! Memory for the steps of apply that need much of it at once: a snapshot, and a delete of many keys.
+//! Memory for the steps of apply that need much of it at once: a snapshot, and a delete or a copy of many keys.
 
 use std::{sync::Arc, time::Duration};
 

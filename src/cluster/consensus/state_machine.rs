@@ -170,10 +170,10 @@ impl StateMachine {
         #[cfg(test)]
         super::pause::spend_apply_time(keys, is_inline).await;
         // A single member has reserved this memory before the proposal.
-        let deletion = (!is_only_member).then(|| self.applier.lock().deletion_of(&commands));
-        let _memory = match deletion.filter(|deletion| !deletion.is_small()) {
-            None => None,
-            Some(deletion) => Some(Box::pin(reserve_for_apply(self.store.memory(), deletion.memory_bytes())).await),
+        let extra_bytes = if is_only_member { 0 } else { self.applier.lock().extra_memory_of(&commands) };
+        let _memory = match extra_bytes {
+            0 => None,
+            bytes => Some(Box::pin(reserve_for_apply(self.store.memory(), bytes)).await),
         };
         let applier = Arc::clone(&self.applier);
         let apply = move || applier.lock().apply(position, &commands, is_awaited).map_err(io::Error::other);

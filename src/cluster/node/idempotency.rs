@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{
-    Caller, Core, UnaryResponse, WorkKind,
+    Caller, Core, UnaryResponse,
     space_rule::{Limit, Space},
     wrong_outcome,
 };
@@ -44,20 +44,10 @@ impl Default for IdempotencyLimits {
 impl Core {
     /// Fails unless commands may have an idempotency key.
     pub(crate) async fn require_idempotency(&self, caller: &Caller) -> Result<(), ApiError> {
-        if self.has_extensions() && self.members.allows(Feature::ClusterTime) {
-            return Ok(());
+        match self.obstacle_to(Feature::ClusterTime, caller).await? {
+            None => Ok(()),
+            Some(obstacle) => Err(ApiError::IdempotencyUnsupported(obstacle.into())),
         }
-        // This member may not have applied the takeover or the rise, and a new store rises with its first write.
-        Box::pin(self.confirm(WorkKind::Write)).await?;
-        self.require_user(caller)?;
-        if !self.has_extensions() {
-            return Err(ApiError::IdempotencyUnsupported("while the cluster follows an etcd".into()));
-        }
-        Box::pin(self.reach_min_level()).await?;
-        if self.members.allows(Feature::ClusterTime) {
-            return Ok(());
-        }
-        Err(ApiError::IdempotencyUnsupported("until the upgrade has ended: see revgate status".into()))
     }
 
     /// Returns a cluster time that is not later than the real one, in milliseconds.
@@ -73,7 +63,8 @@ impl Core {
     /// Returns the limit of the table for a write, in bytes.
     pub(crate) fn idempotency_bytes_max(&self, request: &Request) -> u64 {
         let IdempotencyLimits { of_puts, of_deletes } = &self.idempotency_limits;
-        if apply::growth_bytes(request) > 0 { of_puts } else { of_deletes }.load(Ordering::Relaxed)
+        let has_copy = matches!(request, Request::Txn(txn) if txn.copies().next().is_some());
+        if has_copy || apply::growth_bytes(request) > 0 { of_puts } else { of_deletes }.load(Ordering::Relaxed)
     }
 
     /// Derives the limits of the table from those of the store, and publishes them.
@@ -138,4 +129,5 @@ impl Core {
 fn is_limit(error: &ApiError) -> bool {
     use ApiError::*;
     matches!(error, NoSpace | DiskFull(_) | QuotaExceeded(_) | RateExceeded(_) | LimitExceeded(_))
+        || matches!(error, CopyTooLarge { .. } | CopyExceedsMemory { .. })
 }

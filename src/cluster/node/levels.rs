@@ -40,6 +40,25 @@ impl Core {
         self.source().is_none() && !self.members.follow.is_active()
     }
 
+    /// Returns the reason why commands cannot use a feature of the extensions, as the end of "is not supported".
+    pub(crate) async fn obstacle_to(
+        &self,
+        feature: Feature,
+        caller: &Caller,
+    ) -> Result<Option<&'static str>, ApiError> {
+        if self.has_extensions() && self.members.allows(feature) {
+            return Ok(None);
+        }
+        // This member may not have applied the takeover or the rise, and a new store rises with its first write.
+        Box::pin(self.confirm(WorkKind::Write)).await?;
+        self.require_user(caller)?;
+        if !self.has_extensions() {
+            return Ok(Some("while the cluster follows an etcd"));
+        }
+        Box::pin(self.reach_min_level()).await?;
+        Ok((!self.members.allows(feature)).then_some("until the upgrade has ended: see revgate status"))
+    }
+
     /// Fails unless commands may have an extension. `cause` names the part of a request that needs one.
     pub(crate) async fn require_extensions(&self, caller: &Caller, cause: &str) -> Result<(), ApiError> {
         if self.has_extensions() {

@@ -6,6 +6,7 @@ pub(crate) mod audit;
 mod authority;
 mod caller;
 mod clocks;
+mod copies;
 pub(crate) mod expiry;
 mod failures;
 mod fair_semaphore;

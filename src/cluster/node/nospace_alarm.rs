@@ -67,7 +67,10 @@ impl Core {
         if let Some(reservation) = Box::pin(self.reserve_after_replay(bytes)).await? {
             return Ok(Some(reservation));
         }
-        Box::pin(self.raise_alarm(bytes)).await;
+        // A store that lacks the space for a large copy may have enough for all other writers.
+        if request.copy_allowance().is_small() {
+            Box::pin(self.raise_alarm(bytes)).await;
+        }
         Err(ApiError::NoSpace)
     }
 

@@ -102,8 +102,8 @@ impl Quota {
         fits.then_some(reservation)
     }
 
-    /// Returns the memory that one command may take to delete keys, while all keys need `key_memory_bytes`.
-    pub(super) fn deletion_bytes_max(&self, key_memory_bytes: u64) -> u64 {
+    /// Returns the memory that one command may take to delete or copy keys, while all keys need `key_memory_bytes`.
+    pub(super) fn apply_bytes_max(&self, key_memory_bytes: u64) -> u64 {
         (self.key_memory_bytes_max() / KEY_MEMORY_PERCENT * 100).saturating_sub(key_memory_bytes)
     }
 

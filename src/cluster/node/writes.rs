@@ -1,6 +1,6 @@
 //! The path of a write from the services to the authority and the log.
 
-use std::sync::Arc;
+use std::{iter, sync::Arc};
 
 use futures_util::future::Either;
 use tokio::{
@@ -22,7 +22,7 @@ use crate::{
         apply::{self, Applied, Deletion},
         auth::Identity,
         space::Work,
-        usage::RateReservation,
+        usage::{Effect, RateReservation},
     },
 };
 
@@ -74,9 +74,12 @@ impl Core {
     ) -> Result<UnaryResponse<Applied>, ApiError> {
         let work = WorkKind::of(&request);
         let authority = self.authority(work).await?;
-        let write = match extension {
-            None => authority.write(self, Some(caller), request),
-            Some(_) => self.commit_for(caller, request, extension),
+        let write = match (request, extension) {
+            (Request::Txn(txn), _) if txn.copies().next().is_some() => {
+                Box::pin(self.commit_copies(caller, txn, extension))
+            }
+            (request, None) => authority.write(self, Some(caller), request),
+            (request, Some(_)) => self.commit_for(caller, request, extension),
         };
         let outcome = write.await;
         if work == WorkKind::Write {
@@ -110,7 +113,8 @@ impl Core {
             Box::pin(self.reach_min_level()).await?;
         }
         let _paced = if self.write_pacer.is_pacing() && self.stores_values(&request) {
-            Box::pin(self.write_pacer.wait(request.encoded_len())).await
+            let copied_bytes = usize::try_from(request.copy_allowance().put_bytes()).unwrap_or(0);
+            Box::pin(self.write_pacer.wait(request.encoded_len() + copied_bytes)).await
         } else {
             None
         };
@@ -127,12 +131,13 @@ impl Core {
         let _space = self.reserve_space(&identity, &request, cost.rewritten_bytes).await.map_err(hide)?;
         let (is_atomic, deletion) = (can_take_steps(&request), self.state.deletion(&request));
         self.check_deletion(deletion).map_err(hide)?;
-        cost.rewritten_bytes += deletion.entry_bytes();
+        cost.rewritten_bytes += deletion.entry_bytes() + request.copy_allowance().entry_bytes();
         // In a cluster, each member does this when it applies the command.
-        let _memory = if !deletion.is_small() && !self.members.has_peers() {
-            Some(Box::pin(reserve_for_apply(self.memory(), deletion.memory_bytes())).await)
-        } else {
-            None
+        let extra_bytes =
+            if self.members.has_peers() { 0 } else { self.state.extra_memory_bytes(iter::once(&request)) };
+        let _memory = match extra_bytes {
+            0 => None,
+            bytes => Some(Box::pin(reserve_for_apply(self.memory(), bytes)).await),
         };
         let proposal = {
             let extension = extension.cloned().map(Box::new);
@@ -173,7 +178,13 @@ impl Core {
             }
         }
         let now = self.state.lessor.clock().monotonic();
-        quotas.reserve(&apply::possible_puts(&self.state, request), is_permitted, now)
+        let copied = match request {
+            Request::Txn(txn) if txn.copies().next().is_some() && quotas.have_rate() => self.state.copied_keys(txn),
+            _ => Vec::new(),
+        };
+        let mut puts = apply::possible_puts(&self.state, request);
+        puts.extend(copied.iter().map(|(key, bytes)| Effect { key, before: None, after: Some(*bytes) }));
+        quotas.reserve(&puts, is_permitted, now)
     }
 
     /// Returns the cost of a command, once it may run. Fails if it exceeds a limit.
@@ -189,7 +200,7 @@ impl Core {
     }
 
     /// Waits until no other heavy command is in the log.
-    async fn wait_for_heavy_commands(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+    pub(super) async fn wait_for_heavy_commands(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         let permit = timeout(self.request_timeout, Arc::clone(&self.heavy_commands).acquire_owned()).await;
         permit.map_err(|_| ApiError::TooManyRequests)?.map_err(|_| ApiError::Stopped)
     }
@@ -242,7 +253,7 @@ impl Core {
         if deletion.is_small() {
             return Ok(());
         }
-        let keys_max = deletion.keys_within(self.quota.deletion_bytes_max(self.state.store.key_memory_bytes()));
+        let keys_max = deletion.keys_within(self.quota.apply_bytes_max(self.state.store.key_memory_bytes()));
         if deletion.keys <= keys_max {
             return Ok(());
         }

@@ -236,7 +236,7 @@ pub(crate) struct ServeFlags<const LAZY: bool = true> {
     #[arg(long, value_name = "BYTES", default_value_t = REQUEST_BYTES_DEFAULT, value_parser = parse_bytes::<usize>)]
     pub(super) max_request_bytes: usize,
 
-    /// Maximum number of compares, and of operations, in one transaction.
+    /// Maximum number of compares, and of operations, in one transaction of etcd's API. /kv allows at least 10,000.
     #[arg(long, value_name = "OPERATIONS", default_value_t = 128)]
     pub(super) max_txn_ops: usize,
 

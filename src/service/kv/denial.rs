@@ -7,7 +7,10 @@ use crate::{
         proto::etcdserverpb::{TxnRequest, request_op::Request as Op},
     },
     cluster::node::Caller,
-    store::mvcc::{self, KeyRange},
+    store::{
+        apply::validate::written_ranges,
+        mvcc::{self, KeyRange},
+    },
 };
 
 /// A longer name is cut in the error, in bytes.
@@ -40,11 +43,14 @@ impl KvService {
     pub(crate) fn explain_txn_denial(&self, caller: &Caller, txn: TxnRequest) -> ApiError {
         let compared =
             txn.compare.into_iter().map(|compare| (Access::Read, KeyRange::new(compare.key, compare.range_end)));
-        let steps = txn.success.into_iter().filter_map(|step| match step.request? {
-            Op::RequestRange(range) => Some((Access::Read, KeyRange::new(range.key, range.range_end))),
-            Op::RequestPut(put) => Some((Access::Write, KeyRange::Single(put.key))),
-            Op::RequestDeleteRange(delete) => Some((Access::Write, KeyRange::new(delete.key, delete.range_end))),
-            Op::RequestTxn(_) => None,
+        let steps = txn.success.iter().flat_map(|step| &step.request).flat_map(|step| {
+            let read = match step {
+                Op::RequestRange(range) => Some(KeyRange::new(range.key.clone(), range.range_end.clone())),
+                Op::RequestCopy(copy) => Some(KeyRange::of_name(&copy.source)),
+                _ => None,
+            };
+            let read = read.into_iter().map(|range| (Access::Read, range));
+            read.chain(written_ranges(step).map(|range| (Access::Write, range)))
         });
         self.explain_denial(caller, compared.chain(steps))
     }

@@ -52,6 +52,16 @@ impl KvService {
         extension: &mut Extension,
     ) -> Result<UnaryResponse<TxnResponse>, ApiError> {
         validate::check_txn(&request, self.txn_ops_max)?;
+        self.valid_extended_txn(caller, request, extension).await
+    }
+
+    /// Like [`KvService::extended_txn`], for a request that has passed its validation.
+    pub(super) async fn valid_extended_txn(
+        &self,
+        caller: &Caller,
+        request: TxnRequest,
+        extension: &mut Extension,
+    ) -> Result<UnaryResponse<TxnResponse>, ApiError> {
         self.prepare_extension(extension);
         if !self.core.has_extensions() {
             return Box::pin(self.grant_and_execute(caller, request, extension)).await;

@@ -1,6 +1,7 @@
 //! The hash that tells a repetition of a write from another write with the same idempotency key.
 //!
-//! It covers the parsed request, without the random ids of new leases. Members of different releases must agree on it.
+//! It covers the parsed request, without the random ids of new leases, and before its copies get their allowance.
+//! Members of different releases must agree on it.
 
 use prost::Message as _;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -50,6 +51,8 @@ impl Fingerprint<'_> {
             Op::RequestPut(put) => self.put(put),
             Op::RequestDeleteRange(delete) => self.delete(delete),
             Op::RequestRange(range) => self.part(b'g', &range.encode_to_vec()),
+            Op::RequestCopy(copy) => self.part(b'y', &copy.encode_to_vec()),
+            Op::RequestChangedKeys(read) => self.part(b'k', &read.encode_to_vec()),
             Op::RequestTxn(nested) => self.part(b'n', &nested.encode_to_vec()),
         }
     }

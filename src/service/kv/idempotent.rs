@@ -62,7 +62,7 @@ impl KvService {
     ) -> Result<Timed, ApiError> {
         let (request, mut extension, shape) = command_of(write)?;
         match &request {
-            Request::Txn(txn) => validate::check_txn(txn, self.txn_ops_max)?,
+            Request::Txn(txn) => validate::check_kv_txn(txn, self.steps_max())?,
             request => validate::check(request)?,
         }
         self.core.require_idempotency(caller).await?;

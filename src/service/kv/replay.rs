@@ -14,11 +14,14 @@ use crate::{
                 TxnRequest, TxnResponse, request_op::Request as Op, response_op::Response,
             },
             mvccpb::KeyValue,
-            revgatepb::{Extension, Receipt, StepReceipt},
+            revgatepb::{ChangedKeysRequest, Extension, Receipt, StepReceipt},
         },
     },
     cluster::node::Caller,
-    store::{apply::Recorded, mvcc::KeyRange},
+    store::apply::{
+        Recorded,
+        validate::{Spans, written_ranges},
+    },
 };
 
 impl KvService {
@@ -31,19 +34,21 @@ impl KvService {
         let steps = if receipt.has_failed { &txn.failure } else { &txn.success };
         let (mut responses, mut forms, mut extension) = (Vec::new(), Vec::new(), Extension::default());
         let mut executed = executed.into_iter();
-        for (index, (step, recorded)) in steps.iter().zip(std::mem::take(&mut receipt.steps)).enumerate() {
+        let mut written = Spans::default();
+        for (step, recorded) in steps.iter().zip(std::mem::take(&mut receipt.steps)) {
             // The lease is that of the first request.
             let mut form = recorded.lease.map_or_else(|| result_form(step), |lease| ResultForm::Put(lease.id));
             extension.leases.extend(recorded.lease);
             let response = match (executed.next(), &step.request) {
                 (Some(response), _) => response,
-                (None, Some(Op::RequestRange(range))) if recorded.is_omitted => {
-                    let kvs = self.read_again(caller, range, &steps[..index], &receipt).await?;
+                (None, Some(read)) if recorded.is_omitted => {
+                    let kvs = self.read_again(caller, read, &written, &receipt).await?;
                     form = if kvs.is_some() { form } else { ResultForm::Omitted };
                     range_response(kvs.unwrap_or_default())
                 }
                 (None, _) => recorded_response(step, recorded),
             };
+            step.request.iter().flat_map(written_ranges).for_each(|range| written.insert_range(&range));
             responses.push(response);
             forms.push(form);
         }
@@ -61,35 +66,33 @@ impl KvService {
     }
 
     /// Returns the pairs that a step has read, or `None` if they are compacted or too large. The step has seen the
-    /// changes of the `earlier` steps, but not those of later ones.
+    /// keys that earlier steps have `written`, but not the changes of later ones.
     async fn read_again(
         &self,
         caller: &Caller,
-        range: &RangeRequest,
-        earlier: &[RequestOp],
+        read: &Op,
+        written: &Spans,
         receipt: &Receipt,
     ) -> Result<Option<Vec<KeyValue>>, ApiError> {
-        let changed = Vec::from_iter(earlier.iter().filter_map(written_keys));
-        let is_changed = |kv: &KeyValue| changed.iter().any(|keys| keys.contains(&kv.key));
+        let is_changed = |kv: &KeyValue| written.contains(&kv.key);
         let before = receipt.revision - i64::from(receipt.has_written);
-        let Some(mut kvs) = self.read_at(caller, range, before).await? else { return Ok(None) };
-        if receipt.has_written && !changed.is_empty() {
+        let Some(mut kvs) = self.read_at(caller, read, before).await? else { return Ok(None) };
+        if receipt.has_written && !written.is_empty() {
             kvs.retain(|kv| !is_changed(kv));
-            let Some(after) = self.read_at(caller, range, receipt.revision).await? else { return Ok(None) };
+            let Some(after) = self.read_at(caller, read, receipt.revision).await? else { return Ok(None) };
             kvs.extend(after.into_iter().filter(is_changed));
             kvs.sort_by(|a, b| a.key.cmp(&b.key));
         }
         Ok(Some(kvs))
     }
 
-    async fn read_at(
-        &self,
-        caller: &Caller,
-        range: &RangeRequest,
-        revision: i64,
-    ) -> Result<Option<Vec<KeyValue>>, ApiError> {
-        // This member has applied the revision.
-        let read = operation(Op::RequestRange(RangeRequest { revision, serializable: true, ..range.clone() }));
+    async fn read_at(&self, caller: &Caller, read: &Op, revision: i64) -> Result<Option<Vec<KeyValue>>, ApiError> {
+        let read = operation(match read {
+            // This member has applied the revision.
+            Op::RequestRange(range) => Op::RequestRange(RangeRequest { revision, serializable: true, ..range.clone() }),
+            Op::RequestChangedKeys(keys) => Op::RequestChangedKeys(ChangedKeysRequest { revision, ..keys.clone() }),
+            _ => return Ok(None),
+        });
         match self.read_only_txn(caller, TxnRequest { success: vec![read], ..TxnRequest::default() }).await {
             Ok(mut response) => Ok(match response.responses.pop().and_then(|read| read.response) {
                 Some(Response::ResponseRange(found)) => Some(found.kvs),
@@ -102,26 +105,18 @@ impl KvService {
     }
 }
 
-/// Returns the keys that a step may change.
-fn written_keys(step: &RequestOp) -> Option<KeyRange> {
-    match step.request.as_ref()? {
-        Op::RequestPut(put) => Some(KeyRange::Single(put.key.clone())),
-        Op::RequestDeleteRange(delete) => Some(KeyRange::new(delete.key.clone(), delete.range_end.clone())),
-        Op::RequestRange(_) | Op::RequestTxn(_) => None,
-    }
-}
-
 fn range_response(kvs: Vec<KeyValue>) -> ResponseOp {
     ResponseOp { response: Some(Response::ResponseRange(RangeResponse { kvs, ..RangeResponse::default() })) }
 }
 
-fn recorded_response(step: &RequestOp, StepReceipt { deleted, kvs, .. }: StepReceipt) -> ResponseOp {
+fn recorded_response(step: &RequestOp, StepReceipt { deleted, kvs, copied, .. }: StepReceipt) -> ResponseOp {
     let named = |key: &bytes::Bytes, kvs: Vec<KeyValue>| {
         range_response(kvs.into_iter().map(|kv| KeyValue { key: key.clone(), ..kv }).collect())
     };
     let response = match &step.request {
         Some(Op::RequestRange(range)) if range.range_end.is_empty() => return named(&range.key, kvs),
-        Some(Op::RequestRange(_)) => return range_response(kvs),
+        Some(Op::RequestRange(_) | Op::RequestChangedKeys(_)) => return range_response(kvs),
+        Some(Op::RequestCopy(_)) => Response::ResponseCopy(copied.unwrap_or_default()),
         // Only an addition has a pair.
         Some(Op::RequestPut(put)) if !kvs.is_empty() => return named(&put.key, kvs),
         Some(Op::RequestDeleteRange(_)) => {

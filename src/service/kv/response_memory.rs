@@ -33,12 +33,12 @@ impl KvService {
     /// Returns the maximum memory that the response to a txn needs, in bytes. Returns 0 for a txn that reads only a few
     /// single keys. Also returns 0 for a txn with too many operations, so that it is refused at once. If it waited for
     /// memory, its decoded operations would take up to fifty times the size of their text in the meantime.
-    pub(crate) fn txn_memory(&self, request: &pb::TxnRequest) -> usize {
+    pub(crate) fn txn_memory(&self, request: &pb::TxnRequest, ops_max: usize) -> usize {
         let (mut keys, mut single_keys, mut ops) = (0, 0, 0);
         let mut pending: Vec<&pb::TxnRequest> = vec![request];
         while let Some(txn) = pending.pop() {
             ops += txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-            if ops > self.txn_ops_max {
+            if ops > ops_max {
                 return 0;
             }
             for op in txn.success.iter().chain(&txn.failure) {

@@ -4,16 +4,19 @@
 //! request, and finds the conditions that failed. The caller executes the request, and `api::kv::txn_result`
 //! writes the result.
 
-use std::fmt;
+mod copy;
+mod outline;
+mod scalar;
 
 use base64_simd::STANDARD;
 use bytes::Bytes;
 use serde::{
     Deserialize, Deserializer,
-    de::{self, Error as _, IgnoredAny, Visitor},
+    de::{DeserializeOwned, Error as _},
 };
 use serde_json::Value;
 
+use self::{copy::Leases, outline::Outline, scalar::Scalar};
 use super::extended::new_lease;
 use crate::{
     base::{
@@ -26,7 +29,7 @@ use crate::{
                 response_op::Response,
             },
             mvccpb::KeyValue,
-            revgatepb::{Addition, Extension},
+            revgatepb::{Addition, ChangedKeysRequest, Extension, UnchangedSince},
         },
     },
     store::mvcc,
@@ -34,25 +37,16 @@ use crate::{
 
 const EXAMPLE: &str = r#"{"if":[{"key":"a","revision":2}],"do":[{"put":"a","value":"x"}]}"#;
 
-/// Reason why a text is not a transaction.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum TxnError {
-    /// The text has more conditions and steps than the caller accepts.
-    TooManyItems,
-    /// The text says what is wrong.
-    Invalid(String),
-}
-
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Transaction<C = Condition, S = Step> {
-    #[serde(default = "Vec::new", rename = "if")]
-    conditions: Vec<C>,
+struct Transaction {
+    #[serde(default, rename = "if")]
+    conditions: Vec<Condition>,
     #[serde(rename = "do")]
-    steps: Vec<S>,
+    steps: Vec<Step>,
 }
 
-/// A condition. Exactly one of `revision`, `exists`, `value` and `value64` is set.
+/// A condition. Exactly one of `revision`, `exists`, `value`, `value64` and `unchanged_since` is set.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Condition {
@@ -66,10 +60,12 @@ struct Condition {
     value: Option<String>,
     #[serde(deserialize_with = "not_null")]
     value64: Option<String>,
+    #[serde(deserialize_with = "not_null")]
+    unchanged_since: Option<i64>,
 }
 
-/// A step. Exactly one of `put`, `add`, `delete` and `get` is set. That field contains the key, or is empty if
-/// `key64` contains the key.
+/// A step. Exactly one of `put`, `add`, `delete`, `get`, `copy` and `move` is set. That field contains the key, or is
+/// empty if `key64` contains the key.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Step {
@@ -77,6 +73,8 @@ struct Step {
     add: Option<String>,
     delete: Option<String>,
     get: Option<String>,
+    copy: Option<String>,
+    r#move: Option<String>,
     key64: Option<String>,
     value: Option<Scalar>,
     value64: Option<String>,
@@ -84,51 +82,14 @@ struct Step {
     lease: Option<Scalar>,
     #[serde(deserialize_with = "not_null")]
     ttl: Option<Scalar>,
-}
-
-/// A value, an amount, a TTL or the ID of a lease.
-#[derive(Debug)]
-enum Scalar {
-    Number(i64),
-    Text(String),
-}
-
-impl Scalar {
-    fn into_text(self) -> String {
-        match self {
-            Scalar::Number(number) => number.to_string(),
-            Scalar::Text(text) => text,
-        }
-    }
-}
-
-// An untagged enum would first load a value of any other type into memory.
-impl<'de> Deserialize<'de> for Scalar {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Scalar, D::Error> {
-        deserializer.deserialize_any(ScalarVisitor)
-    }
-}
-
-struct ScalarVisitor;
-
-impl Visitor<'_> for ScalarVisitor {
-    type Value = Scalar;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a string or a whole number")
-    }
-
-    fn visit_i64<E: de::Error>(self, number: i64) -> Result<Scalar, E> {
-        Ok(Scalar::Number(number))
-    }
-
-    fn visit_u64<E: de::Error>(self, number: u64) -> Result<Scalar, E> {
-        i64::try_from(number).map(Scalar::Number).map_err(|_| E::custom(format!("{number} is too large")))
-    }
-
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<Scalar, E> {
-        Ok(Scalar::Text(text.to_owned()))
-    }
+    to: Option<String>,
+    to64: Option<String>,
+    #[serde(deserialize_with = "not_null")]
+    revision: Option<i64>,
+    replace: Option<bool>,
+    leases: Option<Leases>,
+    #[serde(deserialize_with = "not_null")]
+    except: Option<Vec<String>>,
 }
 
 /// The form of a step's result.
@@ -145,34 +106,47 @@ pub(crate) enum ResultForm {
 /// Refuses `null` in a field that limits a write. jq writes `null` for a value that is missing.
 fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     let value = Option::deserialize(deserializer)?;
-    value.map(Some).ok_or_else(|| D::Error::custom("a condition, a lease or a TTL is null: set it, or omit the field"))
+    let refusal = "except, a revision, a condition, a lease or a TTL is null: set it, or omit the field";
+    value.map(Some).ok_or_else(|| D::Error::custom(refusal))
 }
 
-/// Converts a text to a request and its extension. If a condition fails, the request reads the first key of each
-/// condition. `lease` returns the lease that an ID stands for.
+/// Returns the number of conditions, steps and names in `except`. Fails if there are more than `items_max` of one kind.
+pub(crate) fn count_items(bytes: &[u8], items_max: usize) -> Result<usize, String> {
+    let counts = from_json::<Outline>(bytes)?.counts();
+    match counts.iter().zip(["conditions", "steps", "names in except"]).find(|(count, _)| **count > items_max) {
+        Some((count, kind)) => Err(format!("it has {count} {kind}, but may have {items_max}: split it")),
+        None => Ok(counts.iter().sum()),
+    }
+}
+
+fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let text = text::decode(bytes).map_err(|error| error.to_string())?;
+    serde_json::from_str(&text).map_err(|error| format!("expected JSON such as {EXAMPLE}: {error}"))
+}
+
+/// Converts a text to a request and its extension. If a condition fails, the request reads the keys that explain each
+/// condition. `lease` returns the lease that an ID stands for. Limit a text from the network with [`count_items`] first.
 pub(crate) fn parse(
     bytes: &[u8],
-    items_max: usize,
     lease: impl Fn(Id) -> Result<i64, String>,
-) -> Result<(TxnRequest, Extension), TxnError> {
-    let text = text::decode(bytes).map_err(|error| TxnError::Invalid(error.to_string()))?;
-    let malformed = |error| TxnError::Invalid(format!("expected JSON such as {EXAMPLE}: {error}"));
-    // Counts the items first. Ignored items take no memory.
-    let outline: Transaction<IgnoredAny, IgnoredAny> = serde_json::from_str(&text).map_err(malformed)?;
-    if outline.conditions.len() + outline.steps.len() > items_max {
-        return Err(TxnError::TooManyItems);
-    }
-    let Transaction::<Condition, Step> { conditions, steps } = serde_json::from_str(&text).map_err(malformed)?;
-    let compare: Result<Vec<_>, _> = conditions.into_iter().map(Condition::compare).collect();
-    let compare = compare.map_err(TxnError::Invalid)?;
+) -> Result<(TxnRequest, Extension), String> {
+    let Transaction { conditions, steps } = from_json(bytes)?;
+    let compare = conditions.into_iter().map(Condition::compare).collect::<Result<Vec<_>, _>>()?;
     let mut extension = Extension::default();
     let success: Result<_, _> =
         steps.into_iter().map(|step| step.request(&lease, &mut extension).map(operation)).collect();
-    let current = compare.iter().map(|Compare { key, range_end, .. }| {
-        let (key, range_end) = (key.clone(), range_end.clone());
-        operation(Request::RequestRange(RangeRequest { key, range_end, limit: 1, ..Default::default() }))
-    });
-    Ok((TxnRequest { failure: current.collect(), success: success.map_err(TxnError::Invalid)?, compare }, extension))
+    Ok((TxnRequest { failure: compare.iter().map(explanation).collect(), success: success?, compare }, extension))
+}
+
+/// Returns the read of the first key of a condition, or of its first changed keys.
+fn explanation(compare: &Compare) -> RequestOp {
+    let (key, range_end) = (compare.key.clone(), compare.range_end.clone());
+    operation(match compare.target_union {
+        Some(TargetUnion::UnchangedSince(UnchangedSince { revision: since })) => {
+            Request::RequestChangedKeys(ChangedKeysRequest { key, range_end, since, revision: 0 })
+        }
+        _ => Request::RequestRange(RangeRequest { key, range_end, limit: 1, ..Default::default() }),
+    })
 }
 
 pub(crate) fn operation(request: Request) -> RequestOp {
@@ -196,12 +170,23 @@ pub(crate) fn first_entry(step: &ResponseOp) -> Option<&KeyValue> {
     if let Some(Response::ResponseRange(range)) = &step.response { range.kvs.first() } else { None }
 }
 
-/// Returns the conditions of [`parse`] that failed, each with its key or the first key of its folder.
+/// Returns the conditions of [`parse`] that failed, each with its key or the first key of its folder. A condition
+/// `unchanged_since` appears once for each of its first changed keys, and a deleted one has the revision 0.
 pub(crate) fn failed_conditions<'a>(
     conditions: &'a [Compare],
     responses: &'a [ResponseOp],
 ) -> impl Iterator<Item = (&'a Compare, Option<&'a KeyValue>)> {
-    conditions.iter().zip(responses.iter().map(first_entry)).filter(|(compare, first)| !holds(compare, *first))
+    let mut failed = Vec::new();
+    for (compare, response) in conditions.iter().zip(responses) {
+        match &response.response {
+            Some(Response::ResponseRange(changed)) if compare.is_unchanged_since() => {
+                failed.extend(changed.kvs.iter().map(|kv| (compare, Some(kv))));
+            }
+            _ if holds(compare, first_entry(response)) => {}
+            _ => failed.push((compare, first_entry(response))),
+        }
+    }
+    failed.into_iter()
 }
 
 fn holds(compare: &Compare, first: Option<&KeyValue>) -> bool {
@@ -226,27 +211,61 @@ impl Condition {
         use CompareResult::*;
         use CompareTarget as Target;
         let (key, range_end) = range(self.key.unwrap_or_default(), self.key64)?;
-        let (result, target, operand) = match (self.revision, self.exists, data(self.value, self.value64)?) {
+        let refusal = "a condition has a key, and one of revision, exists, value, value64 and unchanged_since";
+        let operands = (self.revision, self.exists, data(self.value, self.value64)?);
+        if let Some(revision) = self.unchanged_since {
+            if operands != (None, None, None) {
+                return Err(refusal.into());
+            }
+            if revision < 0 {
+                return Err(format!("unchanged_since is {revision}, which is no revision"));
+            }
+            let target_union = Some(TargetUnion::UnchangedSince(UnchangedSince { revision }));
+            return Ok(Compare { key, range_end, target_union, ..Compare::default() });
+        }
+        let (result, target, operand) = match operands {
             (Some(0), None, None) | (None, Some(false), None) => {
                 (Equal, Target::Create, TargetUnion::CreateRevision(0))
             }
             (None, Some(true), None) => (Greater, Target::Create, TargetUnion::CreateRevision(0)),
             (Some(_), None, None) | (None, None, Some(_)) if !range_end.is_empty() => {
-                return Err(format!("{} is a folder, which has no revision or value: use exists", quoted(&key)));
+                return Err(format!(
+                    "{} is a folder, which has no revision or value: use exists or unchanged_since",
+                    quoted(&key)
+                ));
             }
             (Some(revision), None, None) => (Equal, Target::Mod, TargetUnion::ModRevision(revision)),
             (None, None, Some(value)) => (Equal, Target::Value, TargetUnion::Value(value)),
-            _ => return Err("a condition has a key, and one of revision, exists, value and value64".into()),
+            _ => return Err(refusal.into()),
         };
         Ok(Compare { result: result.into(), target: target.into(), key, range_end, target_union: Some(operand) })
     }
 }
 
 impl Step {
-    fn request(self, lease: impl Fn(Id) -> Result<i64, String>, extension: &mut Extension) -> Result<Request, String> {
+    fn request(
+        mut self,
+        lease: impl Fn(Id) -> Result<i64, String>,
+        extension: &mut Extension,
+    ) -> Result<Request, String> {
         let has_value = self.value.is_some() || self.value64.is_some();
         if self.put.is_none() && self.add.is_none() && (has_value || self.lease.is_some() || self.ttl.is_some()) {
             return Err("only a put has a value or a lease, and an add has a value: both can have a ttl".into());
+        }
+        let refusal = "a step is one of put, add, delete, get, copy and move";
+        let has_other_kind = [&self.put, &self.add, &self.delete, &self.get].iter().any(|name| name.is_some());
+        match (self.copy.take(), self.r#move.take()) {
+            (None, None) if self.has_copy_field() => {
+                return Err("only a copy or a move has to, replace, revision, leases or except".into());
+            }
+            (None, None) => {}
+            (Some(source), None) if !has_other_kind => {
+                return Ok(Request::RequestCopy(self.into_copy(source, false)?.into()));
+            }
+            (None, Some(source)) if !has_other_kind => {
+                return Ok(Request::RequestCopy(self.into_copy(source, true)?.into()));
+            }
+            _ => return Err(refusal.into()),
         }
         let lease = match (self.lease, self.ttl) {
             (None, None) => 0,
@@ -291,7 +310,7 @@ impl Step {
                 let (key, range_end) = range(key, self.key64)?;
                 Ok(Request::RequestRange(RangeRequest { key, range_end, ..Default::default() }))
             }
-            _ => Err("a step is one of put, add, delete and get".into()),
+            _ => Err(refusal.into()),
         }
     }
 }

@@ -23,7 +23,11 @@ use crate::{
     },
     cluster::node::{Caller, UnaryResponse, wrong_outcome},
     service::lease::LeaseService,
+    store::{apply::validate, members::Feature},
 };
+
+/// Number of steps, and of conditions, that a transaction may have, unless `--max-txn-ops` allows more.
+const STEPS_MAX: usize = 10_000;
 
 /// The result of a write, with the times of its stages.
 pub(super) type Timed = UnaryResponse<WriteResult>;
@@ -51,7 +55,7 @@ impl KvService {
 
     /// Returns the maximum memory that the result of a write needs, in bytes.
     pub(crate) fn write_memory(&self, write: &Write) -> usize {
-        if let Write::Txn(txn) = write { self.txn_memory(&txn.request) } else { 0 }
+        if let Write::Txn(txn) = write { self.txn_memory(&txn.request, self.steps_max()) } else { 0 }
     }
 
     async fn put_plain(&self, caller: &Caller, put: Put) -> Result<Timed, ApiError> {
@@ -133,6 +137,7 @@ impl KvService {
         if !extension.is_empty() {
             self.core.require_extensions(caller, "a step with 'ttl' or 'add'").await?;
         }
+        self.require_steps(caller, &request).await?;
         let conditions = request.compare.clone();
         let forms = request.success.iter().map(result_form).collect();
         let answer = self.execute_txn(caller, request, &mut extension).await?;
@@ -147,6 +152,26 @@ impl KvService {
         }))
     }
 
+    /// Returns the maximum number of steps in a transaction, and of its conditions.
+    pub(crate) fn steps_max(&self) -> usize {
+        STEPS_MAX.max(self.txn_ops_max)
+    }
+
+    /// Fails if a transaction exceeds what etcd can do, and the cluster cannot do more yet.
+    async fn require_steps(&self, caller: &Caller, request: &TxnRequest) -> Result<(), ApiError> {
+        let is_long = request.compare.len().max(request.success.len()) > self.txn_ops_max;
+        if !is_long && !request.exceeds_etcd() {
+            return Ok(());
+        }
+        match self.core.obstacle_to(Feature::Copies, caller).await? {
+            None => Ok(()),
+            Some(_) if is_long => Err(ApiError::TooManyOps),
+            Some(obstacle) => Err(ApiError::Malformed(format!(
+                "copy, move and unchanged_since are not supported {obstacle}. Nothing was written."
+            ))),
+        }
+    }
+
     /// Executes a txn whose extension may be empty. Only a txn without an extension can be a read.
     async fn execute_txn(
         &self,
@@ -154,10 +179,11 @@ impl KvService {
         request: TxnRequest,
         extension: &mut Extension,
     ) -> Result<UnaryResponse<TxnResponse>, ApiError> {
+        validate::check_kv_txn(&request, self.steps_max())?;
         if extension.is_empty() {
-            self.txn(caller, request).await
+            self.valid_txn(caller, request).await
         } else {
-            self.extended_txn(caller, request, extension).await
+            self.valid_extended_txn(caller, request, extension).await
         }
     }
 

@@ -12,9 +12,11 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    Applied, ApplyFatal, Deletion, Failure, FatalCause, ReplicatedState,
+    Applied, ApplyFatal, Failure, FatalCause, ReplicatedState,
     alarms::Origin,
-    attach_keys, auth, cluster, follow, header,
+    attach_keys, auth, cluster,
+    copy::Copier,
+    follow, header,
     invariants::Observed,
     limits::{
         COMMAND_KEYS_MAX, DELETED_BYTES_MAX, DELETED_KEYS_MAX, Sizes, check_work, estimate_work, range_of_delete,
@@ -62,6 +64,8 @@ pub(crate) struct Applier {
     quota_bytes: u64,
     /// True if clients wait for the outcomes of the entry in progress.
     is_awaited: bool,
+    /// User of the command in progress.
+    identity: Option<Identity>,
     /// Size of the responses that clients have not received yet.
     response_bytes: ReservedBytes,
     /// Time spent on passing changes to the watch hub.
@@ -88,6 +92,7 @@ impl Applier {
                 quota => u64::try_from(quota).unwrap_or(u64::MAX),
             },
             is_awaited: true,
+            identity: None,
             response_bytes: ReservedBytes::default(),
             notify_time: Duration::ZERO,
             entry_time: None,
@@ -162,10 +167,9 @@ impl Applier {
         keys.sum()
     }
 
-    /// Returns what the commands delete.
-    pub(crate) fn deletion_of(&self, commands: &[Command]) -> Deletion {
-        let requests = commands.iter().flat_map(|command| &command.request);
-        requests.fold(Deletion::default(), |sum, request| sum + self.state.deletion(request))
+    /// Returns the memory that the commands need beyond the share of the writes, in bytes.
+    pub(crate) fn extra_memory_of(&self, commands: &[Command]) -> u64 {
+        self.state.extra_memory_bytes(commands.iter().flat_map(|command| &command.request))
     }
 
     /// Replaces the whole state with a snapshot. The caller must apply no entry until `done` is called.
@@ -311,10 +315,11 @@ impl Applier {
         }
         // A command without a header comes from a member, for example to revoke an expired lease, and needs no
         // permission.
-        if let Some(header) = &command.header {
-            let identity = Identity { user: header.username.clone(), revision: header.auth_revision };
-            authorize_command(&self.state, &identity, request)?;
-            extension.map_or(Ok(()), |extension| authorize_extension(&self.state, &identity, extension))?;
+        let header = command.header.as_ref();
+        self.identity = header.map(|header| Identity { user: header.username.clone(), revision: header.auth_revision });
+        if let Some(identity) = &self.identity {
+            authorize_command(&self.state, identity, request)?;
+            extension.map_or(Ok(()), |extension| authorize_extension(&self.state, identity, extension))?;
         }
         if let Some((extension, idempotency)) = extension.zip(command.idempotency()) {
             return self.apply_once(request, extension, idempotency);
@@ -437,7 +442,9 @@ impl Applier {
         request: &TxnRequest,
         extension: Option<&Extension>,
     ) -> Result<(TxnResponse, Finished), Failure> {
-        let mut execution = Execution::begin_limited(&self.state, self.is_awaited).with_extension(extension);
+        let copier = Copier::of(&self.state, self.identity.as_ref(), request);
+        let mut execution =
+            Execution::begin_limited(&self.state, self.is_awaited).with_extension(extension).with_copier(copier);
         let (response, operations) = execution.txn(&self.state.store, request)?;
         execution.check_quotas(&self.state, self.current_time)?;
         self.grant_leases(&execution.take_leases(response.succeeded)?)?;

@@ -9,7 +9,7 @@ use crate::{
         compare::{CompareResult, CompareTarget, TargetUnion},
         request_op::Request,
     },
-    store::mvcc::{KeyRange, KeyValueRef, MvccError, RangeQuery},
+    store::mvcc::{KeyRange, KeyValueRef, MvccError, RangeQuery, Store},
 };
 
 /// Branches that a txn and its nested txns take. They are chosen before any operation executes.
@@ -24,16 +24,27 @@ pub(super) struct Path<'t> {
 impl<'t> Path<'t> {
     /// Chooses all branches. The compares see the state before the txn. With `needs_one_compare`, one compare of
     /// the outermost txn suffices.
-    pub(super) fn choose(view: &View<'_>, txn: &'t TxnRequest, needs_one_compare: bool) -> Result<Path<'t>, MvccError> {
+    pub(super) fn choose(
+        store: &Store,
+        view: &View<'_>,
+        txn: &'t TxnRequest,
+        needs_one_compare: bool,
+    ) -> Result<Path<'t>, MvccError> {
         let mut path = Path::default();
-        path.descend(view, txn, needs_one_compare)?;
+        path.descend(store, view, txn, needs_one_compare)?;
         Ok(path)
     }
 
-    fn descend(&mut self, view: &View<'_>, txn: &'t TxnRequest, needs_one_compare: bool) -> Result<(), MvccError> {
+    fn descend(
+        &mut self,
+        store: &Store,
+        view: &View<'_>,
+        txn: &'t TxnRequest,
+        needs_one_compare: bool,
+    ) -> Result<(), MvccError> {
         let mut succeeded = true;
         for compare in &txn.compare {
-            succeeded = holds_for_keys(view, compare)?;
+            succeeded = holds_for_keys(store, view, compare)?;
             let is_decided = succeeded == needs_one_compare;
             if is_decided {
                 break;
@@ -42,7 +53,7 @@ impl<'t> Path<'t> {
         self.succeeded.push(succeeded);
         for op in branch(txn, succeeded) {
             match &op.request {
-                Some(Request::RequestTxn(nested)) => self.descend(view, nested, false)?,
+                Some(Request::RequestTxn(nested)) => self.descend(store, view, nested, false)?,
                 operation => self.operations.extend(operation),
             }
         }
@@ -56,7 +67,11 @@ pub(super) fn branch(txn: &TxnRequest, succeeded: bool) -> &[RequestOp] {
 }
 
 /// Returns true if all keys in the range satisfy the compare. An empty range counts as one missing key.
-fn holds_for_keys(view: &View<'_>, compare: &Compare) -> Result<bool, MvccError> {
+fn holds_for_keys(store: &Store, view: &View<'_>, compare: &Compare) -> Result<bool, MvccError> {
+    if let Some(TargetUnion::UnchangedSince(since)) = compare.target_union {
+        let range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
+        return Ok(store.changed_keys(&range, (since.revision, view.revision()), 1)?.is_empty());
+    }
     let mut found = false;
     let mut all = true;
     let mut visit = |kv: KeyValueRef<'_>| {

@@ -1,4 +1,4 @@
-//! The keys that a command deletes, and the memory that this takes.
+//! The keys that a command deletes, and the memory that its deletes and copies take.
 
 use std::ops::Add;
 
@@ -8,7 +8,7 @@ use crate::{
         memory::{BATCH_BYTES_MAX, costs},
         proto::{
             etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op},
-            revgatepb::command::Request,
+            revgatepb::{CopySize, command::Request},
         },
     },
     store::space::Effect,
@@ -64,8 +64,36 @@ impl Add for Deletion {
     }
 }
 
+impl CopySize {
+    /// Returns the memory that the changes take until they are in the data file, in bytes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        costs::copied_bytes(self.put_keys, self.put_name_bytes, self.put_value_bytes)
+            + costs::deletion_bytes(self.deleted_keys, self.deleted_name_bytes)
+    }
+
+    /// Like [`Deletion::entry_bytes`].
+    pub(crate) fn entry_bytes(&self) -> u64 {
+        (self.memory_bytes() / 4).min(BATCH_BYTES_MAX as u64)
+    }
+
+    /// Returns true if the share of the writes covers the changes, as it covers the puts of an entry.
+    pub(crate) fn is_small(&self) -> bool {
+        self.memory_bytes() / 4 <= BATCH_BYTES_MAX as u64
+    }
+}
+
 impl ReplicatedState {
-    /// Returns what a request deletes, apart from single keys. The size of a request limits those.
+    /// Returns the memory that the requests of one entry need beyond the share of the writes, in bytes.
+    pub(crate) fn extra_memory_bytes<'r>(&self, requests: impl Iterator<Item = &'r Request>) -> u64 {
+        let add = |(deletion, copied), request: &Request| {
+            (deletion + self.deletion(request), copied + request.copy_allowance())
+        };
+        let (deletion, copied): (Deletion, CopySize) = requests.fold(Default::default(), add);
+        let of_deletion = if deletion.is_small() { 0 } else { deletion.memory_bytes() };
+        of_deletion + if copied.is_small() { 0 } else { copied.memory_bytes() }
+    }
+
+    /// Returns what a request deletes, apart from copies and single keys. The size of a request limits the latter.
     pub(crate) fn deletion(&self, request: &Request) -> Deletion {
         match request {
             Request::LeaseRevoke(revoke) => {

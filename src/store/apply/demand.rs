@@ -4,7 +4,7 @@ use super::{ReplicatedState, receipt::RECORDED_READ_BYTES_MAX};
 use crate::{
     base::proto::{
         etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op},
-        revgatepb::{Command, ImportedChange, command::Request, follow_request::Step},
+        revgatepb::{Command, CopySize, ImportedChange, command::Request, follow_request::Step},
     },
     store::{
         mvcc::KeyRange,
@@ -83,11 +83,19 @@ impl ReplicatedState {
             Some(request_op::Request::RequestPut(put)) => self.put_demand(put),
             Some(request_op::Request::RequestDeleteRange(delete)) => self.delete_demand(delete),
             Some(request_op::Request::RequestTxn(nested)) => self.txn_demand(nested),
-            Some(request_op::Request::RequestRange(_)) | None => Demand::default(),
+            Some(request_op::Request::RequestCopy(copy)) => copy.allowance.map_or(Demand::default(), copy_demand),
+            Some(request_op::Request::RequestRange(_) | request_op::Request::RequestChangedKeys(_)) | None => {
+                Demand::default()
+            }
         };
         let of_branch = |branch: &[RequestOp]| branch.iter().map(of_operation).sum::<Demand>();
         of_branch(&txn.success).or(of_branch(&txn.failure))
     }
+}
+
+fn copy_demand(size: CopySize) -> Demand {
+    let puts = Effect::of_puts(size.put_keys, size.put_bytes(), size.largest_put_bytes);
+    Demand::adds(puts + Effect::of_tombstones(size.deleted_keys, size.deleted_name_bytes))
 }
 
 fn step_demand(step: &Step) -> Demand {

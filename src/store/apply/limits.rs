@@ -12,7 +12,7 @@ use crate::{
         memory::RESPONSE_BYTES_MAX,
         proto::{
             etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op},
-            revgatepb::command::Request,
+            revgatepb::{CopyRequest, command::Request},
         },
     },
     store::mvcc::{KeyRange, KeyValueRef, Store, skipped_keys_max},
@@ -32,6 +32,8 @@ const PAIR_OVERHEAD_BYTES: u64 = 128;
 
 /// Number of deleted keys that a scan skips in the time for reading one live key.
 const SKIPPED_KEYS_PER_KEY: u64 = 16;
+/// Size of the values that a copy writes in the time for one key, in bytes.
+const COPIED_BYTES_PER_KEY: u64 = 1_024;
 
 /// Sizes in the store that the work of a command depends on.
 pub(crate) struct Sizes<'s> {
@@ -79,7 +81,9 @@ pub(crate) fn estimate_work(
         live
     };
     let work = work_of(request, &SizesAt { keys_in: &keys_in, value_bytes })?;
-    Ok(Work { keys: work.keys + skipped_keys.get() / SKIPPED_KEYS_PER_KEY, ..work })
+    let copied = request.copy_allowance();
+    let copied_keys = copied.read_keys + copied.changed_keys() + copied.put_bytes() / COPIED_BYTES_PER_KEY;
+    Ok(Work { keys: work.keys + copied_keys + skipped_keys.get() / SKIPPED_KEYS_PER_KEY, ..work })
 }
 
 fn work_of(request: &Request, sizes: &SizesAt<'_>) -> Result<Work, ApiError> {
@@ -99,7 +103,8 @@ fn work_of(request: &Request, sizes: &SizesAt<'_>) -> Result<Work, ApiError> {
 
 impl Work {
     fn txn(&mut self, txn: &TxnRequest, sizes: &SizesAt<'_>) -> Result<(), ApiError> {
-        for compare in &txn.compare {
+        // The totals of the index lead to a changed key, however many keys the range has.
+        for compare in txn.compare.iter().filter(|compare| !compare.is_unchanged_since()) {
             self.read(&KeyRange::new(compare.key.clone(), compare.range_end.clone()), 0, sizes)?;
         }
         for RequestOp { request } in txn.success.iter().chain(&txn.failure) {
@@ -110,10 +115,21 @@ impl Work {
                 Some(request_op::Request::RequestPut(put)) => self.put(put, sizes)?,
                 Some(request_op::Request::RequestDeleteRange(delete)) => self.delete(delete, sizes)?,
                 Some(request_op::Request::RequestTxn(nested)) => self.txn(nested, sizes)?,
+                Some(request_op::Request::RequestCopy(copy)) => self.copy(copy, sizes)?,
+                Some(request_op::Request::RequestChangedKeys(_)) => self.keys += 1,
                 None => {}
             }
         }
         Ok(())
+    }
+
+    /// Counts the scan of the index for a source at an earlier revision. The copy itself has its own limits.
+    fn copy(&mut self, copy: &CopyRequest, sizes: &SizesAt<'_>) -> Result<(), ApiError> {
+        if copy.revision == 0 {
+            return Ok(());
+        }
+        let scanned_keys = (sizes.keys_in)(&KeyRange::of_name(&copy.source), copy.revision);
+        self.add_keys(scanned_keys / SKIPPED_KEYS_PER_KEY, copy.revision)
     }
 
     fn put(&mut self, put: &PutRequest, sizes: &SizesAt<'_>) -> Result<(), ApiError> {
@@ -127,6 +143,10 @@ impl Work {
 
     fn read(&mut self, range: &KeyRange, revision: i64, sizes: &SizesAt<'_>) -> Result<u64, ApiError> {
         let keys = (sizes.keys_in)(range, revision);
+        self.add_keys(keys, revision).map(|()| keys)
+    }
+
+    fn add_keys(&mut self, keys: u64, revision: i64) -> Result<(), ApiError> {
         self.keys += keys;
         if self.keys > COMMAND_KEYS_MAX {
             let deleted = if revision > 0 { ", deleted keys that are not compacted included" } else { "" };
@@ -135,7 +155,7 @@ impl Work {
                  send several requests"
             )));
         }
-        Ok(keys)
+        Ok(())
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest, sizes: &SizesAt<'_>) -> Result<(), ApiError> {

@@ -14,6 +14,7 @@ mod auth;
 mod beginning;
 mod cluster;
 mod compare;
+mod copy;
 mod deletion;
 mod demand;
 #[cfg(test)]

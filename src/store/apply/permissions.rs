@@ -15,7 +15,7 @@ use crate::{
                 AlarmRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
                 alarm_request::AlarmAction, request_op,
             },
-            revgatepb::{Extension, command::Request},
+            revgatepb::{CopyRequest, Extension, command::Request},
         },
     },
     store::{
@@ -114,6 +114,16 @@ impl Checker<'_> {
         if delete.prev_kv { self.permissions.check_read(&range) } else { Ok(()) }
     }
 
+    /// The copy itself checks the leases that it finds.
+    fn copy(&self, copy: &CopyRequest) -> Result<(), ApiError> {
+        let source = KeyRange::of_name(&copy.source);
+        self.permissions.check_read(&source)?;
+        if copy.is_move {
+            self.permissions.check_write(&source)?;
+        }
+        self.permissions.check_write(&KeyRange::of_name(&copy.destination))
+    }
+
     /// Checks all compares and operations of a txn. The recursion is bounded, because `validate` limits the nesting
     /// depth.
     fn txn(&mut self, txn: &TxnRequest) -> Result<(), ApiError> {
@@ -126,6 +136,10 @@ impl Checker<'_> {
                 Some(request_op::Request::RequestPut(put)) => self.put(put)?,
                 Some(request_op::Request::RequestDeleteRange(delete)) => self.delete(delete)?,
                 Some(request_op::Request::RequestTxn(nested)) => self.txn(nested)?,
+                Some(request_op::Request::RequestCopy(copy)) => self.copy(copy)?,
+                Some(request_op::Request::RequestChangedKeys(read)) => {
+                    self.permissions.check_read(&KeyRange::new(read.key.clone(), read.range_end.clone()))?;
+                }
                 None => {}
             }
         }

@@ -107,7 +107,7 @@ pub(crate) fn predict_violation(state: &ReplicatedState, request: &Request) -> O
     match request {
         Request::Put(put) => puts.push(put),
         Request::Txn(txn) => {
-            for operation in Path::choose(&View::Read { store, revision }, txn, false).ok()?.operations {
+            for operation in Path::choose(store, &View::Read { store, revision }, txn, false).ok()?.operations {
                 match operation {
                     request_op::Request::RequestPut(put) => puts.push(put),
                     request_op::Request::RequestRange(_) => {}

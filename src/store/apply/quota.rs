@@ -37,6 +37,9 @@ fn op_bytes(op: &RequestOp) -> u64 {
     match &op.request {
         Some(request_op::Request::RequestPut(put)) => put_bytes(put),
         Some(request_op::Request::RequestTxn(txn)) => txn_bytes(txn),
+        Some(request_op::Request::RequestCopy(copy)) => {
+            copy.allowance.map_or(0, |size| size.put_keys * KEY_OVERHEAD_BYTES + size.put_bytes())
+        }
         _ => 0,
     }
 }

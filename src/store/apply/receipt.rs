@@ -10,7 +10,7 @@ use crate::base::{
             PutRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
         },
         mvccpb::KeyValue,
-        revgatepb::{Extension, Receipt, StepReceipt, receipt::Error},
+        revgatepb::{Extension, Oversize, Receipt, StepReceipt, receipt::Error},
     },
 };
 
@@ -42,6 +42,11 @@ pub(super) fn of_steps(
                 StepReceipt { is_omitted: true, ..StepReceipt::default() }
             }
         }
+        (Some(Request::RequestChangedKeys(_)), Some(Response::ResponseRange(found))) => {
+            let kvs = if are_reads_small { found.kvs.clone() } else { Vec::new() };
+            StepReceipt { kvs, is_omitted: !are_reads_small, ..StepReceipt::default() }
+        }
+        (_, Some(Response::ResponseCopy(copied))) => StepReceipt { copied: Some(*copied), ..StepReceipt::default() },
         (_, Some(Response::ResponseDeleteRange(delete))) => {
             StepReceipt { deleted: delete.deleted, ..StepReceipt::default() }
         }
@@ -64,6 +69,11 @@ pub(super) fn of_error(error: &ApiError) -> Option<Error> {
         ApiError::LeaseNotFound => Error::LeaseNotFound(true),
         ApiError::LimitExceeded(text) => Error::LimitExceeded(cut(text)),
         ApiError::TooManyLeases(leases) => Error::TooManyLeases(*leases as u64),
+        ApiError::SourceMissing(name) => Error::SourceMissing(cut(name)),
+        ApiError::SourceLeased(name) => Error::SourceLeased(cut(name)),
+        ApiError::DestinationExists(name) => Error::DestinationExists(cut(name)),
+        &ApiError::CopyTooLarge { keys, bytes } => Error::CopyTooLarge(Oversize { keys, bytes }),
+        ApiError::FutureRevision => Error::FutureRevision(true),
         _ => return None,
     })
 }
@@ -77,6 +87,11 @@ impl Receipt {
             Error::LeaseNotFound(_) => ApiError::LeaseNotFound,
             Error::LimitExceeded(text) => ApiError::LimitExceeded(text),
             Error::TooManyLeases(leases) => ApiError::TooManyLeases(leases as usize),
+            Error::SourceMissing(name) => ApiError::SourceMissing(name),
+            Error::SourceLeased(name) => ApiError::SourceLeased(name),
+            Error::DestinationExists(name) => ApiError::DestinationExists(name),
+            Error::CopyTooLarge(Oversize { keys, bytes }) => ApiError::CopyTooLarge { keys, bytes },
+            Error::FutureRevision(_) => ApiError::FutureRevision,
         })
     }
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::{
     Failure, ReplicatedState, addition,
     compare::{Path, branch},
+    copy::Copier,
     header,
     limits::{DELETED_BYTES_MAX, DELETED_KEYS_MAX, Usage, range_of_delete},
     prefix_quotas,
@@ -26,17 +27,20 @@ use crate::{
                 TxnRequest, TxnResponse, request_op::Request, response_op::Response,
             },
             mvccpb,
-            revgatepb::{Extension, NewLease},
+            revgatepb::{ChangedKeysRequest, CopyRequest, CopyResponse, Extension, NewLease},
         },
     },
     store::{
         lease::Lessor,
-        mvcc::{ChangeSet, KeyRange, MvccError, RangeQuery, Store, WriteTxn},
+        mvcc::{ChangeSet, KeyRange, KeyValueRef, MvccError, RangeQuery, Store, WriteTxn},
     },
 };
 
 /// Maximum number of attempts to evaluate a read-only txn. An attempt fails if a compaction removes its revision.
 const READ_ATTEMPTS_MAX: usize = 16;
+/// Number of changed keys that a failed condition `unchanged_since` names. Receipts contain them, so a change needs a
+/// feature level.
+const CHANGED_KEYS_MAX: usize = 10;
 
 /// Evaluates a read-only txn at one revision, without the log. Fails with an internal error if a branch that is taken
 /// contains a write.
@@ -80,6 +84,7 @@ pub(super) struct Execution<'s> {
     extension: Option<&'s Extension>,
     /// Leases of the extension to which the command has attached keys.
     attached: Vec<NewLease>,
+    copier: Option<Box<Copier<'s>>>,
 }
 
 impl<'s> Execution<'s> {
@@ -110,11 +115,16 @@ impl<'s> Execution<'s> {
             has_dropped_pairs: false,
             extension: None,
             attached: Vec::new(),
+            copier: None,
         }
     }
 
     pub(super) fn with_extension(self, extension: Option<&'s Extension>) -> Execution<'s> {
         Execution { extension, ..self }
+    }
+
+    pub(super) fn with_copier(self, copier: Option<Box<Copier<'s>>>) -> Execution<'s> {
+        Execution { copier, ..self }
     }
 
     /// Returns the leases of the extension that a txn with this result must create or take over.
@@ -158,17 +168,25 @@ impl<'s> Execution<'s> {
     pub(super) fn txn(&mut self, store: &Store, txn: &TxnRequest) -> Result<(TxnResponse, usize), Failure> {
         let revision = self.view.revision();
         let needs_one_compare = self.extension.is_some_and(|extension| extension.needs_one_compare);
-        let Path { succeeded, operations } = Path::choose(&self.view, txn, needs_one_compare)?;
+        let Path { succeeded, operations } = Path::choose(store, &self.view, txn, needs_one_compare)?;
         self.check_puts(&operations)?;
         check_ranges(&operations, revision, store)?;
-        let mut response = self.branch(&mut succeeded.iter(), txn)?;
+        if let Some(copier) = self.copier.as_ref().filter(|_| succeeded.first() == Some(&true)) {
+            copier.check_sizes(txn)?;
+        }
+        let mut response = self.branch(store, &mut succeeded.iter(), txn)?;
         response.header = header(self.view.revision());
         Ok((response, operations.len()))
     }
 
     /// Executes one branch of a txn. `path` contains the choices for this txn and for all later ones. The header of the
     /// response is empty, as for nested txns in etcd.
-    fn branch(&mut self, path: &mut slice::Iter<'_, bool>, txn: &TxnRequest) -> Result<TxnResponse, Failure> {
+    fn branch(
+        &mut self,
+        store: &Store,
+        path: &mut slice::Iter<'_, bool>,
+        txn: &TxnRequest,
+    ) -> Result<TxnResponse, Failure> {
         let succeeded = path.next().copied().unwrap_or(false);
         let operations = branch(txn, succeeded);
         let mut responses = Vec::with_capacity(operations.len());
@@ -182,7 +200,9 @@ impl<'s> Execution<'s> {
                 Some(Request::RequestDeleteRange(delete)) => {
                     Response::ResponseDeleteRange(self.delete_range(&range_of_delete(delete), delete.prev_kv)?)
                 }
-                Some(Request::RequestTxn(nested)) => Response::ResponseTxn(self.branch(path, nested)?),
+                Some(Request::RequestTxn(nested)) => Response::ResponseTxn(self.branch(store, path, nested)?),
+                Some(Request::RequestCopy(copy)) => Response::ResponseCopy(self.copy(copy)?),
+                Some(Request::RequestChangedKeys(read)) => Response::ResponseRange(self.changed_keys(store, read)?),
                 None => return Err(ApiError::KeyNotFound.into()),
             };
             responses.push(ResponseOp { response: Some(response) });
@@ -193,6 +213,32 @@ impl<'s> Execution<'s> {
     fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Failure> {
         let (kvs, more, count) = self.pairs(&range_query(request))?;
         Ok(RangeResponse { header: header(self.view.revision()), kvs, more, count, ..Default::default() })
+    }
+
+    fn changed_keys(&mut self, store: &Store, request: &ChangedKeysRequest) -> Result<RangeResponse, Failure> {
+        let range = KeyRange::new(request.key.clone(), request.range_end.clone());
+        let until = if request.revision > 0 { request.revision } else { self.view.revision() };
+        let mut kvs = store.changed_keys(&range, (request.since, until), CHANGED_KEYS_MAX)?;
+        for kv in &kvs {
+            self.count_response(&kv.into())?;
+        }
+        kvs.retain(|_| !self.has_dropped_pairs);
+        Ok(RangeResponse { header: header(self.view.revision()), kvs, ..Default::default() })
+    }
+
+    fn copy(&mut self, request: &CopyRequest) -> Result<CopyResponse, Failure> {
+        match (&mut self.copier, &mut self.view) {
+            (Some(copier), View::Write { txn, .. }) => copier.copy(txn, request),
+            _ => Err(ApiError::Internal("a copy is outside the steps of a transaction".into()).into()),
+        }
+    }
+
+    /// Counts a pair towards the limits of the response.
+    fn count_response(&mut self, kv: &KeyValueRef<'_>) -> Result<(), ApiError> {
+        let is_first = self.usage.response_bytes() == 0;
+        self.usage.add_response(kv)?;
+        self.has_dropped_pairs |= !is_first && self.usage.response_bytes() > self.kept_bytes_max;
+        Ok(())
     }
 
     /// Returns the pairs of a query, true if there are more pairs than the limit, and the number of keys in the range.
@@ -240,9 +286,7 @@ impl<'s> Execution<'s> {
         }
         let prev_kv = previous.filter(|_| request.prev_kv);
         if let Some(kv) = &prev_kv {
-            let is_first = self.usage.response_bytes() == 0;
-            self.usage.add_response(&kv.into())?;
-            self.has_dropped_pairs |= !is_first && self.usage.response_bytes() > self.kept_bytes_max;
+            self.count_response(&kv.into())?;
         }
         let prev_kv = prev_kv.filter(|_| !self.has_dropped_pairs);
         self.write(request.key.clone(), value, lease)?;

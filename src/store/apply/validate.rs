@@ -4,10 +4,12 @@
 //! does not check for unknown leases, unavailable revisions or missing keys, because etcd checks these only when it
 //! applies a command.
 
+mod copies;
 mod overlap;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::overlap::{Spans, written_ranges};
 use crate::base::{
     error::ApiError,
     proto::{
@@ -71,9 +73,27 @@ pub(crate) fn check_delete_range(request: &DeleteRangeRequest) -> Result<(), Api
     if request.key.is_empty() { Err(ApiError::KeyNotProvided) } else { Ok(()) }
 }
 
-/// Checks a txn and all nested txns.
+/// Checks a txn of etcd's API, and all nested txns.
 pub(crate) fn check_txn(request: &TxnRequest, ops_max: usize) -> Result<(), ApiError> {
+    if exceeds_etcd(request) {
+        return Err(ApiError::Malformed("a txn has an unknown operation or compare".into()));
+    }
+    check_kv_txn(request, ops_max)
+}
+
+/// The decoder of a request limits the depth of this recursion.
+fn exceeds_etcd(request: &TxnRequest) -> bool {
+    let mut ops = request.success.iter().chain(&request.failure);
+    request.exceeds_etcd()
+        || ops.any(|op| matches!(&op.request, Some(Request::RequestTxn(nested)) if exceeds_etcd(nested)))
+}
+
+/// Checks a transaction of `/kv`.
+pub(crate) fn check_kv_txn(request: &TxnRequest, ops_max: usize) -> Result<(), ApiError> {
     check_txn_level(request, &mut { ops_max }, TXN_DEPTH_MAX)?;
+    if request.copies().next().is_some() {
+        copies::check(&request.success)?;
+    }
     overlap::check(&request.success)?;
     overlap::check(&request.failure)
 }
@@ -103,13 +123,18 @@ fn check_op(op: &RequestOp, ops_left: &mut usize, depth_left: usize) -> Result<(
         Some(Request::RequestPut(put)) => check_put(put),
         Some(Request::RequestDeleteRange(delete)) => check_delete_range(delete),
         Some(Request::RequestTxn(txn)) => check_txn_level(txn, ops_left, depth_left),
+        Some(Request::RequestCopy(_) | Request::RequestChangedKeys(_)) => Ok(()),
         None => Err(ApiError::KeyNotFound),
     }
 }
 
 /// Returns true if no branch of a txn changes anything. A nested txn counts as a change, as in etcd.
 pub(crate) fn is_read_only(request: &TxnRequest) -> bool {
-    request.success.iter().chain(&request.failure).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
+    request
+        .success
+        .iter()
+        .chain(&request.failure)
+        .all(|op| matches!(op.request, Some(Request::RequestRange(_) | Request::RequestChangedKeys(_))))
 }
 
 /// Returns true if all ranges of a read-only txn are serializable. A txn without ranges is linearizable, because of its

@@ -32,6 +32,8 @@ pub(crate) enum Feature {
     Beginnings,
     /// The cluster time, and what counts in it: the remaining time of leases, and the records of idempotency keys.
     ClusterTime,
+    /// The steps `copy` and `move`, and the condition `unchanged_since`.
+    Copies,
 }
 
 impl Feature {
@@ -45,7 +47,7 @@ impl Feature {
             Feature::Extensions => 9,
             Feature::Compression => 10,
             Feature::Beginnings => 11,
-            Feature::ClusterTime => 12,
+            Feature::ClusterTime | Feature::Copies => 12,
         }
     }
 }

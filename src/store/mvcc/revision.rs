@@ -100,6 +100,12 @@ impl KeyRange {
         }
     }
 
+    /// Returns the range of a name on `/kv`, which is a folder if it ends with a slash.
+    pub(crate) fn of_name(name: &Bytes) -> KeyRange {
+        let end = name.ends_with(b"/").then(|| prefix_end(name)).flatten();
+        KeyRange::new(name.clone(), end.unwrap_or_default())
+    }
+
     /// Returns true if the key is in the range.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         match self {

@@ -32,6 +32,17 @@ impl Effect {
         Effect::of_records(1, bytes.saturating_add(PUT_OVERHEAD_BYTES))
     }
 
+    /// Returns the effect of puts whose names and values have `bytes` together, and at most `largest_bytes` each.
+    pub(crate) fn of_puts(keys: u64, bytes: u64, largest_bytes: u64) -> Effect {
+        let record_bytes = bytes + keys * PUT_OVERHEAD_BYTES;
+        let are_small = largest_bytes + PUT_OVERHEAD_BYTES <= SMALL_RECORD_BYTES_MAX;
+        let unused_bytes = if are_small { record_bytes / 3 } else { record_bytes.min(keys * PAGE_BYTES) };
+        // A leaf that records share can be longer than that of a larger record.
+        let shared_bytes = largest_bytes.min(SHARING_RECORD_BYTES_MAX - PUT_OVERHEAD_BYTES);
+        let longest = Effect::of_put(largest_bytes).or(Effect::of_put(shared_bytes));
+        Effect { bytes: record_bytes + unused_bytes, class: longest.class }
+    }
+
     /// Returns the effect of deleting keys whose names have `name_bytes` together.
     pub(crate) fn of_tombstones(keys: u64, name_bytes: u64) -> Effect {
         match keys {

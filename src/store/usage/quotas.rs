@@ -4,6 +4,7 @@
 //! counters are local.
 
 use std::{
+    collections::{BTreeMap, btree_map::Entry},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -85,7 +86,7 @@ pub(crate) struct Quotas {
 type Rules = PrefixMap<Arc<Rule>>;
 
 /// The sums of a command for each quota and scope that it puts keys into, in the order of both.
-type Tallies<'a> = Vec<((&'a [u8], Scope<'a>), Tally<'a>)>;
+type Tallies<'a> = BTreeMap<(&'a [u8], Scope<'a>), Tally<'a>>;
 
 struct Tally<'a> {
     rule: &'a Arc<Rule>,
@@ -160,6 +161,11 @@ impl Quotas {
         found.map(|(rule, _)| Arc::clone(rule))
     }
 
+    /// Returns true if a quota limits a rate.
+    pub(crate) fn have_rate(&self) -> bool {
+        self.rules.read().values().any(|rule| rule.quota().has_rate())
+    }
+
     /// Returns true if a write is likely to meet a full prefix.
     pub(crate) fn is_refusing(&self) -> bool {
         self.is_refusing.load(Ordering::Relaxed)
@@ -230,7 +236,7 @@ impl Quotas {
         let rules = self.rules.read();
         let tallies = tally(&rules, effects);
         let mut reported = Vec::new();
-        for &((_, scope), Tally { rule, growth, .. }) in &tallies {
+        for (&(_, scope), &Tally { rule, growth, .. }) in &tallies {
             debug_assert!(growth.keys <= usage(scope).keys.cast_signed(), "the usage includes the command");
             let Some(limit) = rule.stored.exceeded_by(scope, growth, || usage(scope)) else { continue };
             debug_assert!(growth.keys > 0 || growth.bytes > 0, "a command that adds nothing always passes");
@@ -311,17 +317,10 @@ fn tally<'a, 'k: 'a>(rules: &'a Rules, effects: impl Iterator<Item = Effect<'k>>
             break;
         }
         for (rule, scope) in matching(rules, key) {
-            let name = (&rule.prefix[..], scope);
-            let at = match tallies.binary_search_by_key(&name, |(name, _)| *name) {
-                Ok(at) => at,
-                Err(_) if after.is_none() => continue,
-                Err(at) => {
-                    let (growth, rated) = Default::default();
-                    tallies.insert(at, (name, Tally { rule, growth, rated }));
-                    at
-                }
+            let tally = match tallies.entry((&rule.prefix[..], scope)) {
+                Entry::Vacant(_) if after.is_none() => continue,
+                entry => entry.or_insert(Tally { rule, growth: Growth::default(), rated: WriteCounts::default() }),
             };
-            let tally = &mut tallies[at].1;
             tally.growth.keys += i64::from(after.is_some()) - i64::from(before.is_some());
             tally.growth.bytes += after.unwrap_or(0).cast_signed() - before.unwrap_or(0).cast_signed();
             let is_renewal = before.is_some() && Effect::may_renew(key);

@@ -2,6 +2,7 @@
 //! both alphabets of base64 with or without padding, enums by name or number, nulls, zeros, unknown fields, escape
 //! sequences, and white space.
 
+use crate::base::proto::api_fields;
 use std::fmt::Debug;
 
 use proptest::prelude::*;
@@ -40,7 +41,7 @@ impl Choices {
 
 fn any_message(descriptor: &MessageDescriptor, depth: u32, choices: &mut Choices) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
-    for field in descriptor.fields() {
+    for field in api_fields(descriptor.fields()) {
         let taken = field.containing_oneof().is_some_and(|oneof| oneof.fields().any(|other| message.has_field(&other)));
         let too_deep = depth >= DEPTH_MAX && matches!(field.kind(), Kind::Message(_));
         if taken || too_deep || choices.one_in(3) {
@@ -80,7 +81,7 @@ fn any_value(kind: &Kind, depth: u32, choices: &mut Choices) -> Value {
 
 fn spell_message(message: &DynamicMessage, choices: &mut Choices) -> String {
     let mut fields = Vec::new();
-    for field in message.descriptor().fields() {
+    for field in api_fields(message.descriptor().fields()) {
         if let Some(value) = spell_field(message, &field, choices) {
             let name = if choices.one_in(2) { field.name() } else { field.json_name() };
             fields.push(format!("{}{}:{value}", spell_string(name, choices), space(choices)));

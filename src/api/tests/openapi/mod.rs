@@ -8,6 +8,7 @@ pub(crate) mod document;
 mod schemas;
 mod texts;
 
+use crate::base::proto::api_fields;
 use std::{collections::BTreeSet, fs, path::Path};
 
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
@@ -80,10 +81,10 @@ fn documents_every_field_enum_and_error() {
     let mut fields = 0;
     for (direction, name, message) in made.schemas.messages() {
         let properties = schemas[&name]["properties"].as_object().unwrap();
-        let named: Vec<String> = message.fields().map(|field| field.name().to_owned()).collect();
+        let named: Vec<String> = api_fields(message.fields()).map(|field| field.name().to_owned()).collect();
         assert_eq!(properties.keys().cloned().collect::<Vec<_>>(), named, "{name}");
         fields += named.len();
-        for field in message.fields() {
+        for field in api_fields(message.fields()) {
             let Kind::Enum(names) = field.kind() else { continue };
             let schema = schemas[enum_name(direction, &names)].to_string();
             for value in names.values() {

@@ -1,6 +1,7 @@
 //! JSON schemas for messages, by the rules of the proto3 JSON mapping. They are strict for responses and lenient for
 //! requests.
 
+use crate::base::proto::api_fields;
 use std::collections::BTreeMap;
 
 use prost_reflect::{Cardinality, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor};
@@ -42,7 +43,7 @@ impl<'t> Schemas<'t> {
         if reached.insert(message.name().to_owned(), message.clone()).is_some() {
             return;
         }
-        for field in message.fields() {
+        for field in api_fields(message.fields()) {
             if let Kind::Message(part) = field.kind() {
                 self.reach(direction, &part);
             }
@@ -67,7 +68,7 @@ impl<'t> Schemas<'t> {
     pub(super) fn all(&self) -> Map<String, Value> {
         let mut all = BTreeMap::from(scalars());
         for (direction, name, message) in self.messages() {
-            for field in message.fields() {
+            for field in api_fields(message.fields()) {
                 if let Kind::Enum(names) = field.kind() {
                     all.insert(enum_name(direction, &names), enumeration(direction, &names));
                 }
@@ -85,7 +86,7 @@ impl<'t> Schemas<'t> {
 
     fn message(&self, direction: Direction, message: &MessageDescriptor) -> Value {
         let mut properties = Map::new();
-        for field in message.fields() {
+        for field in api_fields(message.fields()) {
             let mut schema = self.field(direction, &field);
             schema["description"] = self.texts.field(message.name(), field.name()).into();
             if direction == Direction::Request && field.json_name() != field.name() {
@@ -101,7 +102,7 @@ impl<'t> Schemas<'t> {
         });
         // Generators take a `oneOf` without types for a union of unknown values.
         for oneof in message.oneofs() {
-            let names = Vec::from_iter(oneof.fields().map(|field| field.name().to_owned()));
+            let names = Vec::from_iter(api_fields(oneof.fields()).map(|field| field.name().to_owned()));
             for name in &names {
                 let others = names.iter().filter(|other| *other != name).map(|other| (other.clone(), json!(false)));
                 schema["dependentSchemas"][name] = json!({"properties": Map::from_iter(others)});

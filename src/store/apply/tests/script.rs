@@ -163,6 +163,7 @@ fn render_op(response: &Response) -> String {
                 .collect();
             format!("get@{}[{}]", revision(&range.header), pairs.join(","))
         }
+        Response::ResponseCopy(copied) => format!("{copied:?}"),
         Response::ResponseTxn(txn) => {
             assert_eq!(revision(&txn.header), 0, "a nested txn's header is empty");
             render(txn)

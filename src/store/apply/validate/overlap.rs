@@ -14,9 +14,12 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::base::{
-    error::ApiError,
-    proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op::Request},
+use crate::{
+    base::{
+        error::ApiError,
+        proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op::Request},
+    },
+    store::mvcc::KeyRange,
 };
 
 /// Checks one branch of a txn. The txn must have passed the other checks, which limit its depth.
@@ -78,7 +81,7 @@ fn add_nested<'a>(all: &mut Changes<'a>, txn: &'a TxnRequest) -> Result<(), ApiE
 
 /// A set of keys, stored as disjoint spans. The map contains the exclusive end of each span by its start.
 #[derive(Debug, Default)]
-pub(super) struct Spans {
+pub(crate) struct Spans {
     ends_by_start: BTreeMap<Bytes, Bytes>,
 }
 
@@ -109,8 +112,28 @@ impl Spans {
         self.ends_by_start.insert(start, end);
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ends_by_start.is_empty()
+    }
+
+    /// Adds a key or a folder.
+    pub(crate) fn insert_range(&mut self, range: &KeyRange) {
+        if let Some((start, end)) = span_of(range) {
+            self.insert(start, end);
+        }
+    }
+
+    /// Returns the first name that is both in the set and in a key or a folder.
+    pub(super) fn first_common(&self, range: &KeyRange) -> Option<Bytes> {
+        let (start, end) = span_of(range)?;
+        if self.contains(&start) {
+            return Some(start);
+        }
+        self.ends_by_start.range(start..end).next().map(|(first, _)| first.clone())
+    }
+
     /// Returns true if the set contains a key.
-    pub(super) fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.last_starting_up_to(key).is_some_and(|(_, end)| key < &end[..])
     }
 
@@ -125,6 +148,30 @@ impl Spans {
         for (start, end) in other.ends_by_start {
             self.insert(start, end);
         }
+    }
+}
+
+/// Returns the keys that a step of `/kv` may change.
+pub(crate) fn written_ranges(step: &Request) -> impl Iterator<Item = KeyRange> {
+    let ranges = match step {
+        Request::RequestPut(put) => [Some(KeyRange::Single(put.key.clone())), None],
+        Request::RequestDeleteRange(delete) => {
+            [Some(KeyRange::new(delete.key.clone(), delete.range_end.clone())), None]
+        }
+        Request::RequestCopy(copy) => {
+            [Some(KeyRange::of_name(&copy.destination)), copy.is_move.then(|| KeyRange::of_name(&copy.source))]
+        }
+        Request::RequestRange(_) | Request::RequestChangedKeys(_) | Request::RequestTxn(_) => [None, None],
+    };
+    ranges.into_iter().flatten()
+}
+
+/// Returns the start and the exclusive end of a key or a folder.
+fn span_of(range: &KeyRange) -> Option<(Bytes, Bytes)> {
+    match range {
+        KeyRange::Single(key) => Some((key.clone(), after(key))),
+        KeyRange::Bounded { start, end } if start < end => Some((start.clone(), end.clone())),
+        KeyRange::Bounded { .. } | KeyRange::From(_) => None,
     }
 }
 

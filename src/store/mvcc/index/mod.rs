@@ -214,6 +214,27 @@ impl Index {
             walk::scan(&self.root, all, Direction::Ascending, i64::MIN, &mut |key, index| visit(key, index.states()));
     }
 
+    /// Visits the keys of a range after the key `after` that have a state after main revision `since`, each with all its
+    /// states. Returns the key at which `visit` has broken.
+    pub(super) fn visit_changed(
+        &self,
+        range: &KeyRange,
+        after: Option<&[u8]>,
+        since: i64,
+        visit: &mut dyn FnMut(&[u8], &[KeyState]) -> ControlFlow<()>,
+    ) -> ResumeKey {
+        if range.is_empty() {
+            return None;
+        }
+        let ((low, high), mut resume) = (range.bounds(), None);
+        let _ = walk::scan_changed(&self.root, (after.map_or(low, Bound::Excluded), high), since, &mut |key, index| {
+            let flow = visit(key, index.states());
+            resume = flow.is_break().then(|| key.into());
+            flow
+        });
+        resume
+    }
+
     /// Adds the newest revision of a key.
     pub(super) fn record(&mut self, key: &[u8], state: KeyState) {
         tree::record(&mut self.root, &mut self.totals, key, state);

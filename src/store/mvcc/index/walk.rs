@@ -48,6 +48,20 @@ pub(super) fn scan(
     ControlFlow::Continue(())
 }
 
+/// Visits the keys of a range that were put or deleted after main revision `since`, in ascending order.
+pub(super) fn scan_changed(node: &Node, bounds: Bounds<'_>, since: i64, visit: &mut Visit<'_>) -> ControlFlow<()> {
+    match node {
+        Node::Leaf(leaf) => {
+            let mut changed = leaf.places(bounds).filter(|place| leaf.values[*place].newest().revision().main > since);
+            changed.try_for_each(|place| visit(leaf.keys.get(place), &leaf.values[place]))
+        }
+        Node::Branch(branch) => {
+            let mut changed = branch.parts(bounds).filter(|(child, _)| branch.children[*child].totals.newest > since);
+            changed.try_for_each(|(child, bounds)| scan_changed(&branch.children[child].node, bounds, since, visit))
+        }
+    }
+}
+
 fn in_direction<T>(mut items: impl DoubleEndedIterator<Item = T>, direction: Direction) -> impl Iterator<Item = T> {
     std::iter::from_fn(move || if direction == Direction::Ascending { items.next() } else { items.next_back() })
 }

@@ -9,6 +9,7 @@ pub(super) mod range_cursor;
 pub(super) mod read_view;
 pub(super) mod recent_changes;
 pub(super) mod selection;
+pub(super) mod since;
 pub(super) mod sorted_range;
 pub(super) mod usage;
 pub(super) mod usage_view;

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Maximum number of keys that a scan checks while it holds the lock. Small in tests, so that the model tests reach it.
-const LOCKED_SCAN_KEYS_MAX: usize = if cfg!(test) { 3 } else { 4_096 };
+pub(super) const LOCKED_SCAN_KEYS_MAX: usize = if cfg!(test) { 3 } else { 4_096 };
 /// Maximum number of values read from one view of the file. Small in tests, so that the model tests reach it.
 pub(in crate::store::mvcc) const VIEW_VALUES_MAX: usize = if cfg!(test) { 4 } else { 1_000 };
 
