@@ -3,7 +3,7 @@
 import json
 import shutil
 
-from kit.client import until
+from kit.client import Json, until
 from kit.launcher import Unavailable, form_cluster
 from store import REVISION_JUMP_MIN, Member, leader_of, revgate
 from support import Scenario, run
@@ -38,6 +38,27 @@ class Restore(Scenario):
         self.assertIn("add --backup-url, and --backup-recipient", restored.stdout)
         self.backup.command("verify", "--identity", identity)
         self.assertEqual(self.restored_pairs("--identity", identity), member.pairs())
+
+    def test_current_values_keep_their_times_through_compactions_and_a_restore(self) -> None:
+        def entries(member: Member) -> list[Json]:
+            return [json.loads(member.request("GET", f"/kv/{key}?meta")) for key in ("in-snapshot", "in-changes")]
+
+        member = self.member()
+        backup_flag = member.command.pop()
+        member.run().put("in-snapshot")
+        member.compact(member.put("other"))
+        member.stop()
+        member.command.append(backup_flag)
+        self.backup.wait_for(member.run().revision())
+        member.put("in-changes")
+        member.compact(self.save(member, "other"))
+        self.save(member, "other")
+        expected = entries(member)
+        self.assertTrue(all("time" in entry for entry in expected), expected)
+        for flags in [], ["--keep-revision"]:
+            with self.backup.restored(self.new_path(), *flags) as restored:
+                restored.compact(restored.put("other"))
+                self.assertEqual(entries(restored), expected)
 
     def test_a_restored_cluster_begins_a_new_timeline(self) -> None:
         old = self.started()
