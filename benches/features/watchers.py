@@ -165,7 +165,7 @@ def read_folder(revgate: str, reader: str, url: str, revision: int) -> None:
                 assert (part := response.read1(1 << 20)), "the watch has ended"
                 text = text[-8:] + part
     else:
-        flags = ["--dry-run", f"--revision={revision}"] if reader == "revert" else []
+        flags = ["--dry-run", "--steps", f"--revision={revision}"] if reader == "revert" else []
         command = [revgate, reader, "app/", f"--endpoint={url}", *flags]
         done = subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
         assert done.returncode == 0, done

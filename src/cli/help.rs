@@ -28,7 +28,7 @@ const OPTION_HEADINGS: [(&str, &str); 12] = [
 
 /// Commands in the help text of `revgate`, under their headings.
 const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
-    ("Keys", &["get", "put", "del", "ls", "watch", "history", "txn"]),
+    ("Keys", &["get", "put", "del", "cp", "mv", "ls", "watch", "history", "txn"]),
     ("Changes and undo", &["log", "diff", "revert", "export", "import"]),
     ("Running programs", &["exec", "lock", "locks", "sync"]),
     ("Usage and quotas", &["du", "top", "quota"]),

@@ -66,7 +66,7 @@ class WholeExport(Scenario):
     def test_import_refuses_a_failed_export(self) -> None:
         member, file = self.started(), self.new_path()
         file.write_text(json.dumps([{"key": f"app/{n}", "value": EXPORTED_VALUE} for n in range(EXPORTED_KEYS)]))
-        member.cli("import", "app/", file, "--yes")
+        member.cli("import", "app/", file, "--yes", "--steps")
         command = [REVGATE, "export", "app/", "--endpoint", member.url]
         with subprocess.Popen(command, env=member.env, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as export:
             # The full pipe blocks the export until its revision is compacted.

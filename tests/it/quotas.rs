@@ -346,7 +346,7 @@ fn a_revert_makes_room_first_and_waits_for_a_rate() {
     old.chunks(50).zip(new.chunks(50)).for_each(|(old, new)| assert_eq!(transact(&mut client, new, old), 200));
     set(&mut client, "i/", &json!({"keys": 200, "writes_per_second": 60}));
     let endpoint = format!("--endpoint=http://{}", member.server.address());
-    let (code, output, error) = revgate(&["revert", "i/", "--revision=5", "--yes", &endpoint]);
+    let (code, output, error) = revgate(&["revert", "i/", "--revision=5", "--yes", "--steps", &endpoint]);
     assert!(code == 0 && output.contains("Wrote 400 changes"), "{error}");
 }
 

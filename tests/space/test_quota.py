@@ -41,7 +41,7 @@ class Undo(Scenario):
         self.assert_values(member.values(before), values)
         self.assertEqual(member.compacted_revision(), 0)
 
-        done = member.cli("revert", "app/", "--revision", before, "--yes")
+        done = member.cli("revert", "app/", "--revision", before, "--yes", "--steps")
         self.assertEqual(done.returncode, 0, done.stderr)
         self.assert_values(member.values(), values)
         self.assertGreater(member.compacted_revision(), before, "the writes of the revert must compact its source")

@@ -114,6 +114,12 @@ impl ClientError {
             || LARGE_MESSAGES.iter().any(|start| self.begins_with(start))
     }
 
+    /// Returns true if a write on `/v3` has certainly not happened. A proxy can send 408 after it has forwarded one.
+    pub(in crate::cli) fn excludes_write(&self) -> bool {
+        self.precedes_request()
+            || matches!(self, ClientError::Refused { status: status @ 400..499, .. } if *status != 408)
+    }
+
     pub(super) fn is_from_store(&self) -> bool {
         self.message().map(without_status).is_some_and(|text| SOURCES.iter().any(|source| text.starts_with(source)))
     }

@@ -83,11 +83,19 @@ pub(in crate::cli) struct Writes<'a> {
     has_met_member: bool,
     /// The fallback for a server that takes no key, and the time until which it applies.
     unsupported: Option<(Route, Instant)>,
+    /// True if a write that is refused as invalid or too large leads to a fallback.
+    falls_back_after_refusal: bool,
 }
 
 impl<'a> Writes<'a> {
     pub(in crate::cli) fn new(client: &'a Client) -> Writes<'a> {
-        Writes { client, has_met_member: false, unsupported: None }
+        Writes { client, has_met_member: false, unsupported: None, falls_back_after_refusal: true }
+    }
+
+    /// Returns refusals as errors, for writes that etcd's API cannot express. A fallback then means that the server
+    /// takes no key.
+    pub(in crate::cli) fn without_fallback_after_refusal(self) -> Writes<'a> {
+        Writes { falls_back_after_refusal: false, ..self }
     }
 
     /// Runs a transaction in the format of `POST /kv` at most once. A key of the caller never leads to a fallback.
@@ -108,7 +116,7 @@ impl<'a> Writes<'a> {
                 self.unsupported = Some((route, Instant::now() + UNSUPPORTED_MEMORY));
                 Ok(Reply::Fallback(route))
             }
-            Setback::Rejected(route) if !key.is_given => Ok(Reply::Fallback(route)),
+            Setback::Rejected(route) if !key.is_given && self.falls_back_after_refusal => Ok(Reply::Fallback(route)),
             _ => Err(error.into()),
         }
     }

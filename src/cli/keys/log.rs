@@ -16,6 +16,7 @@ use super::{
     moment::{Since, stored_revision_at},
     stamps::{Stamp, Stamps, kv_path},
     target::Target,
+    targets::{MatchFlag, Targets},
     text::shown,
 };
 use crate::{
@@ -46,6 +47,9 @@ pub(in crate::cli) struct LogFlags<const LAZY: bool = true> {
     #[arg(long, value_name = "WHEN", allow_hyphen_values = true, value_parser = Since::parse)]
     since: Option<Since>,
 
+    #[command(flatten)]
+    matching: MatchFlag,
+
     /// Read the changes from the continuous backup at this URL, instead of the history.
     #[arg(long, value_name = "URL")]
     from: Option<String>,
@@ -66,9 +70,10 @@ pub(in crate::cli) struct LogFlags<const LAZY: bool = true> {
 
 pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandError> {
     let target = Target::new(flags.name.as_deref().unwrap_or_default());
+    let selection = flags.matching.selection(&[flags.name.clone().unwrap_or_default()])?;
     if let Some(url) = flags.from.clone() {
         let flags = flags.clone();
-        let listed = task::spawn_blocking(move || list_backup(&url, &target, &flags)).await;
+        let listed = task::spawn_blocking(move || list_backup(&url, &target, selection.as_ref(), &flags)).await;
         return listed.unwrap_or_else(|error| Err(CommandError::Failed(error.to_string())));
     }
     flags.source.check_unused().map_err(CommandError::Failed)?;
@@ -88,6 +93,8 @@ pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandE
     let mut log = Log {
         client: &client,
         target: &target,
+        selection: selection.as_ref(),
+        has_changes: false,
         stamps: Stamps::new(&client, kv_path(&target), client.timeout()),
         table: (!flags.json).then(|| Table::new(end)),
         decoding: flags.decoding,
@@ -109,10 +116,15 @@ pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandE
             log.list().await
         }
         listed => listed,
+    }?;
+    if current.count == 0 && !log.has_changes && target.name().ends_with(b"/") {
+        let name = shown(target.name());
+        return Err(CommandError::No(format!("{name} has no keys, and no changes in this part of the history")));
     }
+    Ok(())
 }
 
-fn list_backup(url: &str, target: &Target, flags: &LogFlags) -> Result<(), CommandError> {
+fn list_backup(url: &str, target: &Target, matching: Option<&Targets>, flags: &LogFlags) -> Result<(), CommandError> {
     const PRINT: &str = "print";
     let failed = |error| match error {
         BackupError::Io { action: PRINT, source, .. } => source.into(),
@@ -127,6 +139,8 @@ fn list_backup(url: &str, target: &Target, flags: &LogFlags) -> Result<(), Comma
     let selection = reader.select(flags.source.timeline, backup::Target::Newest).map_err(failed)?;
     let (catalog, mut has_begun) = (&selection.catalog, flags.since.is_some());
     let mut table = Table::new(catalog.end.revision);
+    // The record of a revision bump has no key.
+    let is_listed = |key: &[u8]| !key.is_empty() && target.contains(key) && matching.is_none_or(|it| it.admits(key));
     let mut print = |item: Logged| match (item, std::mem::replace(&mut has_begun, true)) {
         (Logged::Missing(..), false) => Ok(()),
         (Logged::Missing(first, last), true) => {
@@ -134,8 +148,7 @@ fn list_backup(url: &str, target: &Target, flags: &LogFlags) -> Result<(), Comma
         }
         (Logged::Changes(record), _) => {
             let stamp = Stamp::of_record(&record);
-            // The record of a revision bump has no key.
-            record.pairs.into_iter().filter(|kv| !kv.key.is_empty() && target.contains(&kv.key)).try_for_each(|kv| {
+            record.pairs.into_iter().filter(|kv| is_listed(&kv.key)).try_for_each(|kv| {
                 let change =
                     Change { is_deletion: kv.version == 0, entry: KeyValue { mod_revision: record.revision, ..kv } };
                 match flags.json {
@@ -170,6 +183,9 @@ async fn warn_about_folder(client: &Client, key: &[u8]) -> io::Result<()> {
 struct Log<'a> {
     client: &'a Client,
     target: &'a Target,
+    selection: Option<&'a Targets>,
+    /// True if the target has changed, whatever the patterns select.
+    has_changes: bool,
     stamps: Stamps<'a>,
     /// `None` if the output is JSON.
     table: Option<Table>,
@@ -229,7 +245,10 @@ impl Log<'_> {
     async fn print(&mut self, changes: &[Change]) -> io::Result<()> {
         let mut stamped = Vec::new();
         for change in changes.iter().filter(|change| change.entry.mod_revision <= self.end) {
-            stamped.push((change, self.stamps.of(change.entry.mod_revision).await));
+            self.has_changes = true;
+            if self.selection.is_none_or(|selection| selection.admits(&change.entry.key)) {
+                stamped.push((change, self.stamps.of(change.entry.mod_revision).await));
+            }
         }
         let decoding = self.decoding;
         match &mut self.table {

@@ -13,6 +13,7 @@ use super::{
     moment::Moment,
     pages::Pages,
     target::Target,
+    targets::{MatchFlag, Targets, no_match},
     text::{columns, shown, write_entry, write_json, write_name},
 };
 use crate::{
@@ -50,6 +51,9 @@ pub(in crate::cli) struct LsFlags<const LAZY: bool = true> {
     count: bool,
 
     #[command(flatten)]
+    matching: MatchFlag,
+
+    #[command(flatten)]
     moment: Moment,
 
     /// Read from one member without a quorum. The result may be out of date.
@@ -74,16 +78,20 @@ enum Item {
 pub(super) async fn run(client: Client, flags: &LsFlags) -> Result<(), CommandError> {
     let client = client.with_stale_reads(flags.stale);
     let target = Target::new(flags.folder.as_deref().unwrap_or_default());
+    let selection = flags.matching.selection(&[flags.folder.clone().unwrap_or_default()])?;
     let revision = flags.moment.revision(&client).await?;
     if flags.count {
-        return count(&client, flags, &target, revision).await;
+        return count(&client, flags, &target, selection.as_ref(), revision).await;
     }
     let mut pages = Pages::new(&client, &target, revision, !flags.long);
     let mut list = List { flags, folder: target.name(), last: Vec::new(), rows: Vec::new() };
-    let mut is_empty = true;
-    while let Some(entries) = pages.next().await? {
+    let (mut is_empty, mut has_match) = (true, false);
+    while let Some(mut entries) = pages.next().await? {
         is_empty &= entries.is_empty();
-        let items = if flags.recursive || flags.tree {
+        entries.retain(|entry| selection.as_ref().is_none_or(|selection| selection.admits(&entry.key)));
+        has_match |= !entries.is_empty();
+        // A pattern selects its levels itself.
+        let items = if flags.recursive || flags.tree || selection.is_some() {
             entries.into_iter().map(Item::Key).collect()
         } else {
             list.one_level(entries)
@@ -96,19 +104,35 @@ pub(super) async fn run(client: Client, flags: &LsFlags) -> Result<(), CommandEr
     if is_empty && !target.name().is_empty() {
         return Err(missing(&client, target.name()).await);
     }
+    if selection.is_some() && !has_match {
+        return Err(no_match(&target));
+    }
     if flags.long && !flags.json {
         write(columns(["REVISION", "VERSION", "SIZE", "LEASE", "KEY"], list.rows).as_bytes())?;
     }
     Ok(())
 }
 
-async fn count(client: &Client, flags: &LsFlags, target: &Target, revision: i64) -> Result<(), CommandError> {
-    let request = RangeRequest { count_only: true, revision, ..target.request() };
-    let response = client.range(&request).await?;
-    if flags.json {
-        write_json(&json!({ "count": response.count }))?;
+async fn count(
+    client: &Client,
+    flags: &LsFlags,
+    target: &Target,
+    selection: Option<&Targets>,
+    revision: i64,
+) -> Result<(), CommandError> {
+    let mut count = 0;
+    if let Some(selection) = selection {
+        let mut pages = Pages::new(client, target, revision, true);
+        while let Some(entries) = pages.next().await? {
+            count += entries.iter().filter(|entry| selection.admits(&entry.key)).count() as i64;
+        }
     } else {
-        write(format!("{}\n", response.count).as_bytes())?;
+        count = client.range(&RangeRequest { count_only: true, revision, ..target.request() }).await?.count;
+    }
+    if flags.json {
+        write_json(&json!({ "count": count }))?;
+    } else {
+        write(format!("{count}\n").as_bytes())?;
     }
     Ok(())
 }

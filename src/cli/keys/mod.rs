@@ -27,12 +27,13 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use self::undo::{diff, export, import, revert};
+use self::undo::{copy, diff, export, import, revert};
 pub(super) use self::{
     del::confirm,
     missing::hint_at_folder,
     pages::Pages,
     target::Target,
+    targets::{MatchFlag, Targets, no_match},
     text::{columns, shown, write_json, write_name, write_object},
 };
 use super::client::{run, run_handling_signals};
@@ -46,6 +47,12 @@ pub(super) enum KeyCommand<const LAZY: bool = true> {
     Put(put::PutFlags),
     /// Delete keys, and print their number.
     Del(del::DelFlags),
+    /// Copy a folder or a key in one revision. Shows the changes and asks first. Exits with 1, and writes nothing, if
+    /// either side was changed meanwhile.
+    Cp(copy::CopyFlags),
+    /// Rename a folder or a key in one revision. Shows the changes and asks first. Exits with 1, and writes nothing, if
+    /// either side was changed meanwhile.
+    Mv(copy::MoveFlags),
     /// List the names in a folder.
     Ls(ls::LsFlags),
     /// Print changes until interrupted. After a lost connection, the watch continues where it stopped.
@@ -54,15 +61,15 @@ pub(super) enum KeyCommand<const LAZY: bool = true> {
     History(history::HistoryFlags),
     /// List the changes in a folder, with their times and authors.
     Log(log::LogFlags),
-    /// Show how a folder has changed since a revision or a time.
+    /// Show how a folder has changed since a revision or a time, or how two folders differ.
     Diff(diff::DiffFlags),
-    /// Take a folder back to a revision or a time. Shows the changes and asks first. Exits with 1 if a key was changed
-    /// meanwhile, and leaves that key as it is.
+    /// Take a folder back to a revision or a time. Shows the changes and asks first. Exits with 1, and writes
+    /// nothing, if the folder was changed meanwhile.
     Revert(revert::RevertFlags),
     /// Print a folder as JSON lines. All lines show the same revision of the store.
     Export(export::ExportFlags),
-    /// Write the keys of an export, or of a JSON, YAML or .env file. Shows the changes and asks first. Exits with 1 if
-    /// a key was changed meanwhile, and leaves that key as it is.
+    /// Write the keys of an export, or of a JSON, YAML or .env file. Shows the changes and asks first. Exits with 1,
+    /// and writes nothing, if the folder was changed meanwhile.
     Import(import::ImportFlags),
     /// Run a transaction, in the JSON format of `POST /kv`: {"if":[…],"do":[…]}.
     Txn(txn::TxnFlags),
@@ -78,6 +85,8 @@ impl KeyCommand {
             KeyCommand::Get(flags) => run(&flags.client, async |client| get::run(client, &flags).await),
             KeyCommand::Put(flags) => run(&flags.client, async |client| put::run(client, &flags).await),
             KeyCommand::Del(flags) => run(&flags.client, async |client| del::run(client, &flags).await),
+            KeyCommand::Cp(flags) => run(&flags.common.client, async |client| copy::copy(client, &flags).await),
+            KeyCommand::Mv(flags) => run(&flags.client, async |client| copy::rename(client, &flags).await),
             KeyCommand::Ls(flags) => run(&flags.client, async |client| ls::run(client, &flags).await),
             KeyCommand::Watch(flags) => {
                 run_handling_signals(&flags.client, async |client| watch::run(client, &flags).await)

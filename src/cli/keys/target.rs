@@ -59,6 +59,11 @@ impl Target {
         if self.is_folder() { key.starts_with(&self.0) } else { key == self.0 }
     }
 
+    /// Returns the part of a contained key that follows the name.
+    pub(in crate::cli) fn relative<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+        key.get(self.0.len()..).unwrap_or_default()
+    }
+
     /// Returns the start and the end of the range of keys. The end is empty for a single key.
     pub(in crate::cli) fn range(&self) -> (Bytes, Bytes) {
         match self.0.last() {

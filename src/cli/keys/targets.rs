@@ -3,15 +3,40 @@
 use std::{ffi::OsString, os::unix::ffi::OsStrExt as _};
 
 use bytes::Bytes;
+use clap::Args;
 
-use super::{stamps::kv_path, target::Target};
+use super::{stamps::kv_path, target::Target, text::shown};
 use crate::{
     cli::client::{CommandError, query_value},
     store::mvcc::Selection,
 };
 
+/// The option of the commands that can select keys by their names.
+#[derive(Args, Clone, Debug)]
+pub(in crate::cli) struct MatchFlag<const LAZY: bool = true> {
+    /// Use only the keys whose names in the folder match a pattern, such as '*/status'. A star stands for any text
+    /// without a slash, and two stars for any depth. May be repeated.
+    #[arg(long = "match", value_name = "PATTERN")]
+    patterns: Vec<OsString>,
+}
+
+impl MatchFlag {
+    /// Returns the keys that the patterns select below these names, or `None` without patterns.
+    pub(in crate::cli) fn selection(&self, names: &[OsString]) -> Result<Option<Targets>, CommandError> {
+        (!self.patterns.is_empty()).then(|| Targets::new(names, &self.patterns)).transpose()
+    }
+}
+
+/// Returns the error for a folder in which no key matches.
+pub(in crate::cli) fn no_match(folder: &Target) -> CommandError {
+    let name = if folder.name().is_empty() { "the store".to_owned() } else { shown(folder.name()) };
+    CommandError::No(format!(
+        "{name} has no keys that match. A pattern stands for the whole name after the folder, and only ** for slashes"
+    ))
+}
+
 #[derive(Debug)]
-pub(super) struct Targets {
+pub(in crate::cli) struct Targets {
     /// The names that no other one covers, in the order of their keys.
     outermost: Vec<Target>,
     selection: Selection,
@@ -40,7 +65,7 @@ impl Targets {
     }
 
     /// Returns true if a key of these targets is selected.
-    pub(super) fn admits(&self, key: &[u8]) -> bool {
+    pub(in crate::cli) fn admits(&self, key: &[u8]) -> bool {
         self.selection.admits(key)
     }
 

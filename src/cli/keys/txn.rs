@@ -19,10 +19,12 @@ use crate::{
         proto::etcdserverpb::TxnResponse,
     },
     cli::{
-        client::{Client, ClientError, ClientFlags, CommandError, KeyFlag, Reply, Writes},
+        client::{
+            Client, ClientError, ClientFlags, CommandError, KeyFlag, Reply, WriteError, Writes, steps::V3_STEPS_MAX,
+        },
         output,
     },
-    service::simple_txn::{self, TxnError},
+    service::simple_txn,
 };
 
 /// Maximum size of a transaction's text, in bytes. Members accept far less.
@@ -43,17 +45,35 @@ pub(in crate::cli) struct TxnFlags<const LAZY: bool = true> {
 
 pub(super) async fn run(client: Client, flags: &TxnFlags) -> Result<(), CommandError> {
     let text = Bytes::from(read(flags)?);
-    // The member limits the number of items.
-    let (txn, extension) = simple_txn::parse(&text, usize::MAX, Id::lease).map_err(|error| match error {
-        TxnError::Invalid(reason) => CommandError::Failed(format!("invalid transaction: {reason}")),
-        TxnError::TooManyItems => CommandError::Failed("invalid transaction: it has too many steps".into()),
+    let (txn, extension) = simple_txn::parse(&text, Id::lease)
+        .map_err(|reason| CommandError::Failed(format!("invalid transaction: {reason}")))?;
+    // `/v3` would ignore the fields that it does not know, and run the rest.
+    let (mut writes, is_for_kv) = (Writes::new(&client), txn.exceeds_etcd());
+    if is_for_kv || txn.compare.len().max(txn.success.len()) > V3_STEPS_MAX {
+        writes = writes.without_fallback_after_refusal();
+    }
+    let reply = writes.send(&flags.idempotency.key()?, text.clone()).await.map_err(|error| match error {
+        // The destination of a copy has keys, or its source has none.
+        WriteError::Client(error @ ClientError::Refused { status: 404 | 412, .. })
+            if is_for_kv && !error.is(&ApiError::LeaseNotFound) =>
+        {
+            CommandError::No(format!("nothing was written: {error}"))
+        }
+        error => error.into(),
     })?;
-    match Writes::new(&client).send(&flags.idempotency.key()?, text.clone()).await? {
+    match reply {
         Reply::Written(results) => return Ok(output::write(output::json_line(results.json()).as_bytes())?),
         // The error is the same with and without a key.
-        Reply::Unmet(_) if !extension.is_empty() => return Err(unmet(Vec::new())),
+        Reply::Unmet(_) if !extension.is_empty() && !is_for_kv => return Err(unmet(Vec::new())),
         Reply::Unmet(conflicts) => {
             return Err(unmet(conflicts.iter().map(|conflict| state(&conflict.key(), conflict.revision)).collect()));
+        }
+        Reply::Fallback(_) if is_for_kv => {
+            return Err(CommandError::Failed(
+                "nothing was written: copy, move and unchanged_since need /kv of revgate 2.0, with its upgrade or its \
+                 move from etcd finished"
+                    .into(),
+            ));
         }
         Reply::Fallback(_) if !extension.is_empty() => return post_unchanged(&client, text).await,
         Reply::Fallback(_) => {}

@@ -1,6 +1,6 @@
 //! `revgate du`: shows the size of each child of a folder.
 
-use std::{cmp::Reverse, ffi::OsString};
+use std::{cmp::Reverse, collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt as _};
 
 use clap::{Args, value_parser};
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ use crate::{
     base::{input::format_bytes, proto::etcdserverpb::RangeRequest},
     cli::{
         client::{Client, ClientFlags, CommandError, query_value},
-        keys::{Target, write_json},
+        keys::{MatchFlag, Pages, Target, Targets, no_match, write_json},
         output::{percent, write},
     },
 };
@@ -34,6 +34,9 @@ pub(in crate::cli) struct DuFlags<const LAZY: bool = true> {
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
     #[arg(value_parser = value_parser!(u16).range(1..=10_000))]
     limit: u16,
+
+    #[command(flatten)]
+    matching: MatchFlag,
 
     /// Read from one member without a quorum. The result may be out of date.
     #[arg(long)]
@@ -58,13 +61,43 @@ struct FolderUsage {
     complete: bool,
 }
 
-pub(super) async fn run(client: &Client, flags: &DuFlags) -> Result<(), CommandError> {
-    let folder = folder_of(flags.prefix.as_deref());
-    let usage = read_resources(client, flags, &folder).await?;
+pub(super) async fn run(client: Client, flags: &DuFlags) -> Result<(), CommandError> {
+    let (client, folder) = (client.with_stale_reads(flags.stale), folder_of(flags.prefix.as_deref()));
+    let selection = flags.matching.selection(&[OsString::from_vec(folder.clone())])?;
+    let mut usage = match &selection {
+        Some(selection) => add_up_matches(&client, &Target::of(&folder), selection).await?,
+        None => read_resources(&client, flags, &folder).await?,
+    };
     if usage.children.is_empty() && usage.total.stored_bytes() == 0 && !folder.is_empty() {
-        return Err(empty_folder(client, &folder).await);
+        return Err(empty_folder(&client, &folder).await);
+    }
+    usage.children.sort_by_cached_key(|child| (Reverse(child.size.stored_bytes()), child.name()));
+    for child in usage.children.split_off(usage.children.len().min(flags.limit.into())) {
+        usage.other.include(child.size);
     }
     Ok(if flags.json { write_json(&json!(usage)) } else { write(to_text(&usage).as_bytes()) }?)
+}
+
+/// Reads a folder, and adds up its matching keys. A member reports the size of the history only for whole children.
+async fn add_up_matches(client: &Client, folder: &Target, selection: &Targets) -> Result<FolderUsage, CommandError> {
+    let (mut pages, mut sizes) = (Pages::new(client, folder, 0, false), BTreeMap::<Vec<u8>, StoredSize>::new());
+    let nothing = StoredSize::default();
+    let mut total = nothing;
+    while let Some(entries) = pages.next().await? {
+        for entry in entries.iter().filter(|entry| selection.admits(&entry.key)) {
+            let key = &entry.key[..];
+            let mut parents = (folder.name().len()..key.len()).filter(|at| key[*at] == b'/').map(|at| &key[..=at]);
+            let child = parents.find(|parent| !is_container(parent)).unwrap_or(key);
+            let size = StoredSize { keys: 1, bytes: (key.len() + entry.value.len()) as u64, history_bytes: None };
+            sizes.entry(child.to_vec()).or_default().include(size);
+            total.include(size);
+        }
+    }
+    if sizes.is_empty() {
+        return Err(no_match(folder));
+    }
+    let children = sizes.into_iter().map(|(name, size)| NamedSize::new(name, size)).collect();
+    Ok(FolderUsage { revision: pages.revision(), total, children, other: nothing, complete: true })
 }
 
 async fn read(client: &Client, flags: &DuFlags, folder: &[u8]) -> Result<FolderUsage, CommandError> {
@@ -90,10 +123,6 @@ async fn read_resources(client: &Client, flags: &DuFlags, folder: &[u8]) -> Resu
                 usage.children.push(child);
             }
         }
-    }
-    usage.children.sort_by_cached_key(|child| (Reverse(child.size.stored_bytes()), child.name()));
-    for child in usage.children.split_off(usage.children.len().min(flags.limit.into())) {
-        usage.other.include(child.size);
     }
     Ok(usage)
 }
@@ -127,7 +156,8 @@ async fn empty_folder(client: &Client, folder: &[u8]) -> CommandError {
 fn to_text(usage: &FolderUsage) -> String {
     let row = |name: String, size: StoredSize, bar: String| {
         let share = percent(size.stored_bytes(), usage.total.stored_bytes());
-        [name, size.keys.to_string(), format_bytes(size.bytes), format_bytes(size.history_bytes), share, bar]
+        let history = size.history_bytes.map_or_else(|| "-".to_owned(), format_bytes);
+        [name, size.keys.to_string(), format_bytes(size.bytes), history, share, bar]
     };
     let mut sizes = Vec::from_iter(usage.children.iter().map(|child| (name_cell(&child.name()), child.size)));
     if usage.other.stored_bytes() > 0 {

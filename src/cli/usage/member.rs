@@ -10,19 +10,21 @@ use crate::cli::client::{ClientError, CommandError};
 pub(super) struct StoredSize {
     pub(super) keys: u64,
     pub(super) bytes: u64,
-    pub(super) history_bytes: u64,
+    /// `None` if the size is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) history_bytes: Option<u64>,
 }
 
 impl StoredSize {
     /// Returns the bytes of the live keys and of the history.
     pub(super) fn stored_bytes(self) -> u64 {
-        self.bytes.saturating_add(self.history_bytes)
+        self.bytes.saturating_add(self.history_bytes.unwrap_or(0))
     }
 
     pub(super) fn include(&mut self, other: StoredSize) {
         self.keys = self.keys.saturating_add(other.keys);
         self.bytes = self.bytes.saturating_add(other.bytes);
-        self.history_bytes = self.history_bytes.saturating_add(other.history_bytes);
+        self.history_bytes = self.history_bytes.into_iter().chain(other.history_bytes).reduce(u64::saturating_add);
     }
 }
 
@@ -38,6 +40,13 @@ pub(super) struct NamedSize {
 }
 
 impl NamedSize {
+    pub(super) fn new(name: Vec<u8>, size: StoredSize) -> NamedSize {
+        match String::from_utf8(name) {
+            Ok(name) => NamedSize { name: Some(name), name64: None, size },
+            Err(error) => NamedSize { name: None, name64: Some(STANDARD.encode_to_string(error.as_bytes())), size },
+        }
+    }
+
     pub(super) fn name(&self) -> Vec<u8> {
         name_bytes(self.name.as_deref(), self.name64.as_deref())
     }

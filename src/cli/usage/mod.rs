@@ -28,7 +28,7 @@ impl UsageCommand {
     /// Runs the command and returns the exit code.
     pub(super) fn run(self) -> ExitCode {
         match self {
-            UsageCommand::Du(flags) => run(&flags.client, async |client| du::run(&client, &flags).await),
+            UsageCommand::Du(flags) => run(&flags.client, async |client| du::run(client, &flags).await),
             UsageCommand::Top(flags) => {
                 run(&flags.client, async |client| top::run(client.with_brief_watches(), &flags).await)
             }

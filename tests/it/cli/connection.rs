@@ -29,10 +29,8 @@ fn an_error_names_the_limit_and_its_flag() {
     }
     let dir = tempfile::tempdir().unwrap();
     let server = crate::support::Server::start(dir.path());
-    let path = dir.path().join("txn.json");
-    std::fs::write(&path, format!(r#"{{"do":[{}]}}"#, [r#"{"get":"a"}"#; 129].join(","))).unwrap();
-    let output = super::revgate(&server, &["txn", path.to_str().unwrap()]).output().unwrap();
-    let error = String::from_utf8(output.stderr).unwrap();
+    let txn = format!(r#"{{"do":[{}]}}"#, [r#"{"get":"a"}"#; 129].join(","));
+    let (_, error) = super::repeats::call(&server, &super::atomic::held(&server).url, "txn", &txn);
     assert!(error.contains("128") && error.contains("--max-txn-ops"), "{error}");
 }
 

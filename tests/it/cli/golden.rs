@@ -71,6 +71,16 @@ fn undo() {
 }
 
 #[test]
+fn copies() {
+    check_file("copies.txt");
+}
+
+#[test]
+fn patterns() {
+    check_file("patterns.txt");
+}
+
+#[test]
 fn import() {
     check_file("import.txt");
 }

@@ -1,6 +1,7 @@
 //! Tests of the client commands with real servers. They also pass against etcd, see `.ci/suites/etcd/cli_on_etcd.sh`.
 
 mod advice;
+mod atomic;
 mod backup;
 mod connection;
 mod decode;

@@ -23,12 +23,13 @@ use crate::support::{ANSWER_MAX, Server, base64, is_omitted, reserve_port, wait_
 
 const ADD: &str = r#"{"do":[{"add":"n","value":1}]}"#;
 const BUSY: Action = Block(Status(503, r#"{"code":"unavailable","detail":"The table is full."}"#));
-const HOLD: Action = Block(Status(400, r#"{"code":"idempotency_unsupported","detail":"Finish the upgrade."}"#));
+pub(super) const HOLD: Action =
+    Block(Status(400, r#"{"code":"idempotency_unsupported","detail":"Finish the upgrade."}"#));
 const RELEASE_1_2: Action =
     Block(Status(400, r#"{"code":"bad_request","detail":"A write does not support the header idempotency-key: no."}"#));
 
 /// Runs a command with a text as its input. Returns its exit code, and its output followed by its errors.
-fn call(server: &Server, url: &str, line: &str, input: &str) -> (i32, String) {
+pub(super) fn call(server: &Server, url: &str, line: &str, input: &str) -> (i32, String) {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(input.as_bytes()).and_then(|()| file.rewind()).unwrap();
     let output = revgate(server, &Vec::from_iter(line.split(' '))).env("REVGATE_ENDPOINT", url).stdin(file).output();
@@ -36,7 +37,7 @@ fn call(server: &Server, url: &str, line: &str, input: &str) -> (i32, String) {
     (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-fn direct(server: &Server, line: &str, input: &str) -> (i32, String) {
+pub(super) fn direct(server: &Server, line: &str, input: &str) -> (i32, String) {
     call(server, &format!("http://{}", server.address()), line, input)
 }
 
@@ -151,15 +152,19 @@ fn an_unknown_outcome_names_the_key_that_gives_the_result() {
 }
 
 #[test]
-fn a_batch_with_an_unknown_outcome_stops_the_import() {
+fn a_write_with_an_unknown_outcome_stops_the_import() {
     if is_omitted() {
         return;
     }
     let (_dir, server) = server();
-    let gateway = disturbing(&server, &[Lose(Closed)], Block(Status(413, "too large")));
-    let (code, error) = call(&server, &gateway.url, "import a/ - --yes --command-timeout 3s", r#"{"b":"1","c":"2"}"#);
-    assert!(code == 2 && error.contains(" is unknown: ") && error.contains("run the command again"), "{error}");
-    assert!(!error.contains("--idempotency-key") && !error.contains("failed to create"), "{error}");
+    for name in ["a/", "b/ --steps"] {
+        let gateway = disturbing(&server, &[Lose(Closed)], Block(Status(413, "too large")));
+        let line = format!("import {name} - --yes --command-timeout 3s");
+        let (code, error) = call(&server, &gateway.url, &line, r#"{"b":"1","c":"2"}"#);
+        assert!(code == 2 && error.contains(" is unknown: ") && error.contains("run the command again"), "{error}");
+        assert!(!error.contains("--idempotency-key") && !error.contains("failed to create"), "{error}");
+        assert!(!error.contains("nothing was written") && !has_fallen_back(&gateway.take_requests()), "{error}");
+    }
 }
 
 #[test]
@@ -354,10 +359,10 @@ fn a_revert_treats_a_key_that_ends_in_a_slash_as_one_key() {
     let (_dir, server) = server();
     text(&server, "put a/b/kept 1");
     server.client().call("/v3/kv/put", &json!({ "key": base64("a/b/"), "value": base64("1") }));
-    for (revision, keys) in [(2, "a/b/kept\n"), (3, "a/b/\na/b/kept\n")] {
-        let gateway = disturbing(&server, &[], Pass);
-        assert_eq!(call(&server, &gateway.url, &format!("revert a/ --revision {revision} --yes"), "").0, 0);
-        assert_eq!(text(&server, "ls -R a/"), keys);
-        assert!(gateway.take_requests().iter().all(|request| request.key.is_none()));
+    for option in ["", " --steps", " --match **"] {
+        for (revision, keys) in [(2, "a/b/kept\n"), (3, "a/b/\na/b/kept\n")] {
+            text(&server, &format!("revert a/ --revision {revision} --yes{option}"));
+            assert_eq!(text(&server, "ls -R a/"), keys, "{option}");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! `revgate revert` and `import` with concurrent changes, interruptions, and the limits of a member.
+//! `revgate revert` and `import`, mostly with `--steps`: concurrent changes, interruptions, and the limits of a member.
 
 use std::{
     io::{Read as _, Write as _},
@@ -16,10 +16,10 @@ use super::{
 use crate::support::{Server, is_omitted};
 
 /// A command on a terminal that has shown its plan, and waits for the answer.
-struct Question(Child);
+pub(super) struct Question(Child);
 
 impl Question {
-    fn of(server: &Server, args: &str) -> Question {
+    pub(super) fn of(server: &Server, args: &str) -> Question {
         let mut script = command("script", server);
         script.env("PROGRAM", env!("CARGO_BIN_EXE_revgate")).env("SHELL", "/bin/sh");
         script.args(["-qec", &format!("\"$PROGRAM\" {args}"), "/dev/null"]);
@@ -34,7 +34,7 @@ impl Question {
     }
 
     /// Returns the exit code, and the text after the question.
-    fn answer(mut self, answer: &str) -> (i32, String) {
+    pub(super) fn answer(mut self, answer: &str) -> (i32, String) {
         let mut keyboard = self.0.stdin.take().unwrap();
         writeln!(keyboard, "{answer}").unwrap();
         let output = self.0.wait_with_output().unwrap();
@@ -43,7 +43,7 @@ impl Question {
 }
 
 /// Returns the keys and values of the store as `key=value`, separated by spaces.
-fn contents(server: &Server) -> String {
+pub(super) fn contents(server: &Server) -> String {
     let lines = String::from_utf8(run(server, &["export", ""])).unwrap();
     let entries = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let pair = |entry: Value| format!("{}={}", entry["key"].as_str().unwrap(), entry["value"].as_str().unwrap());
@@ -51,12 +51,12 @@ fn contents(server: &Server) -> String {
 }
 
 /// Imports the keys `app/000`, `app/001`, and so on. Returns the revision of the store.
-fn fill(server: &Server, keys: usize, value: &str) -> i64 {
+pub(super) fn fill(server: &Server, keys: usize, value: &str) -> i64 {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     for number in 0..keys {
         writeln!(file, r#"{{"key":"app/{number:03}","value":"{number}{value}"}}"#).unwrap();
     }
-    let output = text(server, &format!("import app/ {} --yes --json", file.path().display()));
+    let output = text(server, &format!("import app/ {} --yes --json --steps", file.path().display()));
     let result: Value = serde_json::from_str(output.lines().last().unwrap()).unwrap();
     assert_eq!(result["written"], keys);
     result["revision"].as_i64().unwrap()
@@ -73,7 +73,7 @@ fn changes_after_the_plan_are_named_and_kept() {
     for line in ["del app/a app/d app/leased", "put app/b new", "put app/c new", "put app/e new", "put app/f new"] {
         text(&server, line);
     }
-    let question = Question::of(&server, "revert app/ --revision 6");
+    let question = Question::of(&server, "revert app/ --revision 6 --steps");
     for line in ["put app/a mine", "del app/b", "put app/e mine", "del app/f", &format!("lease del {}", lease.trim())] {
         text(&server, line);
     }
@@ -110,7 +110,7 @@ fn an_interrupted_revert_can_be_repeated() {
     let (dir, server) = server();
     let revision = fill(&server, 3, "");
     text(&server, "del -r app/");
-    let line = format!("revert app/ --revision {revision}");
+    let line = format!("revert app/ --revision {revision} --steps");
     let question = Question::of(&server, &line);
     let address = format!("http://{}", server.address());
     server.terminate();
@@ -130,20 +130,22 @@ fn a_revert_that_fails_after_the_compaction_of_its_revision_saves_the_values() {
     if is_omitted() {
         return;
     }
-    let (_dir, server) = server();
-    let revision = fill(&server, 3, "");
-    text(&server, "del -r app/");
-    let question = Question::of(&server, &format!("revert app/ --revision {revision}"));
-    text(&server, &format!("compact {}", revision + 1));
-    text(&server, "quota set app/ --keys 1");
-    let (code, screen) = question.answer("y");
-    assert!(code == 2 && screen.contains("was compacted meanwhile"), "{screen}");
-    let advice = screen.split_once("run: revgate ").unwrap().1.trim_end();
-    let file = advice.strip_prefix("import app/ ").unwrap();
-    text(&server, "quota rm app/");
-    text(&server, &format!("{advice} --yes"));
-    std::fs::remove_file(file).unwrap();
-    assert_eq!(contents(&server), "app/000=0 app/001=1 app/002=2");
+    for option in ["", "--steps"] {
+        let (_dir, server) = server();
+        let revision = fill(&server, 3, "");
+        text(&server, "del -r app/");
+        let question = Question::of(&server, &format!("revert app/ --revision {revision} {option}"));
+        text(&server, &format!("compact {}", revision + 1));
+        text(&server, "quota set app/ --keys 1");
+        let (code, screen) = question.answer("y");
+        assert!(code == 2 && screen.contains("was compacted meanwhile"), "{screen}");
+        let advice = screen.split_once("run: revgate ").unwrap().1.trim_end();
+        let file = advice.strip_prefix("import --steps app/ ").unwrap();
+        text(&server, "quota rm app/");
+        text(&server, &format!("{advice} --yes"));
+        std::fs::remove_file(file).unwrap();
+        assert_eq!(contents(&server), "app/000=0 app/001=1 app/002=2");
+    }
 }
 
 #[test]
@@ -154,7 +156,7 @@ fn transactions_fit_the_limits_of_the_member() {
         let revision = fill(&server, 210, &"x".repeat(500));
         let before = contents(&server);
         fill(&server, 250, "");
-        text(&server, &format!("revert app/ --revision {revision} --yes"));
+        text(&server, &format!("revert app/ --revision {revision} --yes --steps"));
         assert_eq!(contents(&server), before, "{flags:?}");
     }
 }
@@ -169,7 +171,7 @@ fn a_value_above_the_limit_does_not_stop_the_other_keys() {
     server.terminate();
     server.wait();
     let server = Server::start_with(dir.path(), &["--max-request-bytes", "4096"]);
-    let output = revgate(&server, &["revert", "app/", "--revision", "4", "--yes"]).output().unwrap();
+    let output = revgate(&server, &["revert", "app/", "--revision", "4", "--yes", "--steps"]).output().unwrap();
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(error.contains("failed to create app/b") && error.contains("too large"), "{error}");
     assert_eq!((output.status.code(), &*contents(&server)), (Some(2), "app/a=1 app/c=3"));
@@ -181,7 +183,7 @@ fn a_plan_that_is_not_kept_in_memory_still_detects_conflicts() {
     let (_dir, server) = server();
     let revision = fill(&server, 18, &"x".repeat(1_000_000));
     text(&server, "del -r app/");
-    let question = Question::of(&server, &format!("revert app/ --revision {revision}"));
+    let question = Question::of(&server, &format!("revert app/ --revision {revision} --steps"));
     text(&server, "put app/017 mine");
     assert_eq!(question.answer("y").0, 1);
     assert_eq!(text(&server, &format!("diff app/ --revision {revision} --keys-only")), "changed  app/017\n");
@@ -189,30 +191,32 @@ fn a_plan_that_is_not_kept_in_memory_still_detects_conflicts() {
 }
 
 #[test]
-fn a_revert_in_several_transactions_ends_no_lease_that_it_needs() {
+fn a_revert_ends_no_lease_that_it_needs() {
     if is_omitted() {
         return;
     }
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start_with(dir.path(), &["--max-txn-ops=8"]);
-    let write = |steps: Value| server.client().post("/kv", json!({ "do": steps }).to_string()).unwrap().json();
-    let keys = ["app/0", "app/1", "app/x", "app/y", "app/z"];
-    let leases =
-        keys.map(|key| write(json!([{"put": key, "value": "old", "ttl": 3_600}]))["results"][0]["lease"].take());
-    let state = || {
-        Vec::from_iter(
-            text(&server, "ls -l app/").lines().map(|line| line.split_whitespace().skip(3).collect::<String>()),
-        )
-    };
-    let (expected, put) =
-        (state(), |key: &str, lease: usize| json!({"put": key, "value": "new", "lease": leases[lease]}));
-    // The first lease and the last one are exchanged, two others move along a chain, and one key is renamed.
-    write(
-        json!([put("app/0", 4), put("app/z", 0), put("app/a", 1), put("app/1", 2), put("app/b", 3), {"delete": "app/x"}, {"delete": "app/y"}]),
-    );
-    fill(&server, 200, "");
-    text(&server, "revert app/ --revision 6 --yes --include-live-keys");
-    assert_eq!(state(), expected);
+    for option in ["", " --steps", " --match **"] {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Server::start_with(dir.path(), &["--max-txn-ops=8"]);
+        let write = |steps: Value| server.client().post("/kv", json!({ "do": steps }).to_string()).unwrap().json();
+        let keys = ["app/0", "app/1", "app/x", "app/y", "app/z"];
+        let leases =
+            keys.map(|key| write(json!([{"put": key, "value": "old", "ttl": 3_600}]))["results"][0]["lease"].take());
+        let state = || {
+            Vec::from_iter(
+                text(&server, "ls -l app/").lines().map(|line| line.split_whitespace().skip(3).collect::<String>()),
+            )
+        };
+        let (expected, put) =
+            (state(), |key: &str, lease: usize| json!({"put": key, "value": "new", "lease": leases[lease]}));
+        // The first lease and the last one are exchanged, two others move along a chain, and one key is renamed.
+        write(
+            json!([put("app/0", 4), put("app/z", 0), put("app/a", 1), put("app/1", 2), put("app/b", 3), {"delete": "app/x"}, {"delete": "app/y"}]),
+        );
+        fill(&server, 200, "");
+        text(&server, &format!("revert app/ --revision 6 --yes --include-live-keys{option}"));
+        assert_eq!(state(), expected, "{option}");
+    }
 }
 
 #[test]

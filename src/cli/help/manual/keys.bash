@@ -5,7 +5,7 @@ _revgate_keys() {
     local word=${COMP_WORDS[COMP_CWORD]} previous=${COMP_WORDS[COMP_CWORD - 1]} name
     [[ $word != -* && $previous != --?* && $COMP_CWORD -gt 1 ]] || return 0
     case ${COMP_WORDS[1]} in
-    get | put | del | ls | watch | history | log | diff | revert | export | du | top)
+    get | put | del | cp | mv | ls | watch | history | log | diff | revert | export | du | top)
         compopt -o nospace
         COMPREPLY=()
         while IFS= read -r name; do

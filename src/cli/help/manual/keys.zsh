@@ -2,7 +2,7 @@
 # Completes the names of keys. The store has 300 ms to answer.
 _revgate_keys() {
     if [[ $PREFIX == -* || ${words[CURRENT-1]} == --?* ]] || ((CURRENT < 3)) ||
-        [[ ${words[2]} != (get|put|del|ls|watch|history|log|diff|revert|export|du|top) ]]; then
+        [[ ${words[2]} != (get|put|del|cp|mv|ls|watch|history|log|diff|revert|export|du|top) ]]; then
         _revgate "$@"
         return
     fi

@@ -1,11 +1,12 @@
-//! `revgate diff`: shows how a folder has changed since a past state.
+//! `revgate diff`: shows how a folder has changed since a past state, or how two folders differ.
 
 use std::{ffi::OsString, io, str};
 
 use clap::{ArgGroup, Args};
 
 use super::{
-    comparison::{Comparison, Difference},
+    comparison::{Comparison, Difference, Sides, Source},
+    pair,
     past::PastFlags,
 };
 use crate::{
@@ -27,11 +28,15 @@ use crate::{
 
 /// Flags of `revgate diff`.
 #[derive(Args, Clone, Debug)]
-#[command(group(ArgGroup::new("when").required(true).args(["revision", "at"])))]
+#[command(group(ArgGroup::new("when").required(true).multiple(true).args(["other", "revision", "at"])))]
 pub(in crate::cli) struct DiffFlags<const LAZY: bool = true> {
     /// Folder, which ends in a slash, or a key. An empty name stands for all keys.
     #[arg(value_name = "FOLDER/")]
     name: OsString,
+
+    /// Compare with this folder or key, as the new state. --revision, --at and --from then apply to the first name.
+    #[arg(value_name = "OTHER/")]
+    other: Option<OsString>,
 
     #[command(flatten)]
     past: PastFlags,
@@ -52,15 +57,28 @@ pub(in crate::cli) struct DiffFlags<const LAZY: bool = true> {
 }
 
 pub(in crate::cli::keys) async fn run(client: Client, flags: &DiffFlags) -> Result<(), CommandError> {
-    let target = Target::new(&flags.name);
-    let past = flags.past.read(&client, std::slice::from_ref(&target)).await?;
-    let mut comparison = Comparison::new(&client, &target, past.source(&target), 0);
+    let (origin, other) = (Target::new(&flags.name), flags.other.as_deref().map(Target::new));
+    other.iter().try_for_each(|other| pair::check_kinds(&origin, other))?;
+    let past = flags.past.read(&client, std::slice::from_ref(&origin)).await?;
+    let (mut sides, mut revision) = (Sides::of(&origin, past.source(&origin)), 0);
+    if let Some(other) = &other {
+        match sides.source {
+            Source::Backup(revision, []) => return Err(pair::missing_at(&origin, revision)),
+            Source::Revision(revision) => _ = pair::check_exists(&client, &origin, revision).await?,
+            _ => {}
+        }
+        (sides.target, revision) = (other, pair::check_exists(&client, other, 0).await?);
+        if let Source::Revision(0) = sides.source {
+            sides.source = Source::Revision(revision);
+        }
+    }
+    let mut comparison = Comparison::new(&client, sides, revision);
     while let Some(difference) = comparison.next().await? {
         match &difference {
             Difference::OnlyInSource(old) => print(flags, "deleted", &old.key, Some(old), None),
             Difference::OnlyCurrent(new) => print(flags, "created", &new.key, None, Some(new)),
             Difference::Changed { source, current } => {
-                print(flags, "changed", &source.key, Some(source), Some(current))
+                print(flags, "changed", &current.key, Some(source), Some(current))
             }
         }?;
     }

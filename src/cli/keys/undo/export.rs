@@ -6,6 +6,7 @@ use clap::Args;
 
 use super::{
     formats::{CONTINUED, FIRST_CONTINUED},
+    pair::missing_at,
     past::{Past, PastFlags},
 };
 use crate::{
@@ -74,7 +75,7 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &ExportFlags) -> Re
         (false, ..) => Ok(lines.flush("")?),
         (true, b"", _) => Err(CommandError::No(format!("the store has no keys at revision {}", pages.revision()))),
         (true, name, 0) => Err(missing(&client, name).await),
-        (true, name, _) => Err(CommandError::No(format!("{} does not exist at revision {revision}", shown(name)))),
+        (true, ..) => Err(missing_at(&target, revision)),
     }
 }
 

@@ -5,8 +5,9 @@ use std::{ffi::OsString, io, path::PathBuf};
 use clap::Args;
 
 use super::{
-    comparison::Source,
+    comparison::{Sides, Source},
     formats::{self, Format},
+    report::Purpose,
     restore::RestoreFlags,
 };
 use crate::{
@@ -64,5 +65,6 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &ImportFlags) -> Re
     };
     let entries = text.map_err(|error| error.to_string()).and_then(parse);
     let entries = entries.map_err(|error| CommandError::Failed(format!("failed to read {name}: {error}")))?;
-    flags.restore.restore(&client, &[(&target, Source::File(&entries))], None, flags.delete).await
+    let sides = Sides::of(&target, Source::File(&entries));
+    flags.restore.restore(&client, Purpose::Import, &[sides], None, flags.delete).await
 }

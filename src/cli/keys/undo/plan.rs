@@ -9,7 +9,7 @@ use std::{collections::HashMap, io};
 use bytes::Bytes;
 
 use super::{
-    comparison::{Comparison, Difference, Source},
+    comparison::{Comparison, Difference, Sides, Size, Source},
     spool::{Spool, SpoolWriter},
     step::{Action, InUse, Step},
 };
@@ -17,7 +17,7 @@ use crate::{
     base::{proto::mvccpb::KeyValue, sort},
     cli::{
         client::{Client, CommandError, leases, locks},
-        keys::target::Target,
+        keys::text::shown,
     },
     service::lock_key::LockProof,
 };
@@ -26,17 +26,37 @@ use crate::{
 /// is computed again from the same revisions, which fails if they are compacted in between.
 const KEPT_STEPS_BYTES_MAX: usize = 16 << 20;
 
+/// Maximum number of keys that a copy of a folder can leave out.
+const UNTOUCHED_KEYS_MAX: usize = 10_000;
+
+/// The treatment of a key that has a lease in the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Leases {
+    /// Any lease is an error.
+    Refuse,
+    /// An ended lease is an error.
+    Keep,
+    SkipEnded,
+    /// A key whose lease has ended is written without one.
+    DropEnded,
+    Drop,
+}
+
 /// The state that a command writes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Goal<'a> {
-    pub(super) target: &'a Target,
-    pub(super) source: Source<'a>,
+    pub(super) sides: Sides<'a>,
     /// True if keys that the source lacks are deleted.
     pub(super) deletes: bool,
-    /// True if keys whose lease has ended are written without a lease.
-    pub(super) drops_ended_leases: bool,
+    pub(super) leases: Leases,
     /// True if keys that are [`InUse`] are changed too.
     pub(super) includes_live_keys: bool,
+}
+
+impl<'a> Goal<'a> {
+    fn compare(&self, client: &'a Client, revision: i64) -> Comparison<'a> {
+        Comparison::new(client, self.sides, revision).dropping_leases(self.leases == Leases::Drop)
+    }
 }
 
 /// A complete plan.
@@ -50,6 +70,14 @@ pub(super) struct Plan<'a> {
     pub(super) skips_ended_leases: bool,
     /// True if a step is skipped because its key is in use.
     pub(super) skips_live_keys: bool,
+    /// Size of the keys and values that the steps write.
+    pub(super) bytes: u64,
+    /// Sizes of the source and of the current keys.
+    pub(super) sizes: [Size; 2],
+    /// Keys that differ from the source but stay as they are, or `None` above [`UNTOUCHED_KEYS_MAX`].
+    pub(super) untouched: Option<Vec<Bytes>>,
+    /// True if a written key ends in a slash. On `/kv`, that name stands for a folder.
+    pub(super) has_folder_name: bool,
     /// Largest step that writes.
     pub(super) largest: Option<Step>,
     /// All steps that write, unless they exceed [`KEPT_STEPS_BYTES_MAX`].
@@ -71,19 +99,23 @@ impl<'a> Plan<'a> {
         revision: i64,
         mut show: impl FnMut(&Step) -> io::Result<()>,
     ) -> Result<Plan<'a>, CommandError> {
-        let comparison = Comparison::new(client, goal.target, goal.source, revision);
-        let mut planner = Planner { client, goal, comparison, live_leases: HashMap::new(), locks: HashMap::new() };
+        let (comparison, untouched) = (goal.compare(client, revision), Some(Vec::new()));
+        let mut planner =
+            Planner { client, goal, comparison, untouched, live_leases: HashMap::new(), locks: HashMap::new() };
         let (mut counts, mut largest, mut kept, mut bytes) = ([0; 4], None::<Step>, Some(Vec::new()), 0);
         let (mut freeing_steps, mut skips_ended_leases, mut skips_live_keys) = (0, false, false);
-        let mut spool = None;
+        let (mut spool, mut data_bytes, mut has_folder_name) = (None, 0, false);
         while let Some(step) = planner.next().await? {
             show(&step)?;
             counts[step.action as usize] += 1;
             if step.action == Action::Skip {
-                skips_ended_leases |= step.has_ended_lease && !goal.drops_ended_leases;
+                skips_ended_leases |= step.has_ended_lease && goal.leases == Leases::SkipEnded;
                 skips_live_keys |= step.in_use.is_some();
+                planner.leave(&step.key);
                 continue;
             }
+            data_bytes += (step.key.len() + step.value.len()) as u64;
+            has_folder_name |= step.key.ends_with(b"/");
             freeing_steps += u64::from(step.frees_space);
             if largest.as_ref().is_none_or(|largest| largest.bytes() < step.bytes()) {
                 largest = Some(step.clone());
@@ -98,7 +130,7 @@ impl<'a> Plan<'a> {
             }
         }
         planner.comparison.check_name().await?;
-        let revision = planner.comparison.revision();
+        let (revision, sizes) = (planner.comparison.revision(), planner.comparison.sizes());
         match &mut kept {
             Some(kept) => sort::by_key(kept, |step| !step.frees_space),
             None => planner.restart(revision),
@@ -109,6 +141,10 @@ impl<'a> Plan<'a> {
             counts,
             skips_ended_leases,
             skips_live_keys,
+            bytes: data_bytes,
+            sizes,
+            untouched: planner.untouched.take(),
+            has_folder_name,
             largest,
             kept,
             returned: 0,
@@ -116,6 +152,10 @@ impl<'a> Plan<'a> {
             freeing_steps,
             planner,
         })
+    }
+
+    pub(super) fn goal(&self) -> Goal<'a> {
+        self.planner.goal
     }
 
     pub(super) fn count(&self, action: Action) -> u64 {
@@ -184,6 +224,7 @@ struct Planner<'a> {
     client: &'a Client,
     goal: Goal<'a>,
     comparison: Comparison<'a>,
+    untouched: Option<Vec<Bytes>>,
     /// True for each lease that existed when it was first needed. A second pass must give the same steps.
     live_leases: HashMap<i64, bool>,
     /// For each version of a key that has the form of a lock's key, true if it is one. A compaction can change the answer.
@@ -192,7 +233,13 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     fn restart(&mut self, revision: i64) {
-        self.comparison = Comparison::new(self.client, self.goal.target, self.goal.source, revision);
+        self.comparison = self.goal.compare(self.client, revision);
+    }
+
+    fn leave(&mut self, key: &[u8]) {
+        self.untouched.take_if(|keys| keys.len() == UNTOUCHED_KEYS_MAX);
+        // A slice of the page would keep all its values in memory.
+        self.untouched.iter_mut().for_each(|keys| keys.push(Bytes::copy_from_slice(key)));
     }
 
     async fn next(&mut self) -> Result<Option<Step>, CommandError> {
@@ -224,14 +271,14 @@ impl Planner<'_> {
             return Ok(None);
         }
         let now = Source::Revision(self.comparison.revision());
-        let is_file = matches!(self.goal.source, Source::File(_));
+        let is_file = matches!(self.goal.sides.source, Source::File(_));
         // `NAME/0` may be the only item of a list. It is restored or imported, unless that replaces another such key.
         let may_be_data = |entry: &KeyValue| matches!(locks::proof(entry), Some(LockProof::Missing(_)));
         let is_replaced = !is_file && source.is_some_and(may_be_data);
         let current = current.filter(|entry| !may_be_data(entry) || source.is_none() || is_replaced);
         // The lock of an ended lease is no longer in use, and has its own option.
         let source = source.filter(|entry| !(step.has_ended_lease || is_file || may_be_data(entry)));
-        for (entry, state) in [(current, now), (source, self.goal.source)] {
+        for (entry, state) in [(current, now), (source, self.goal.sides.source)] {
             if let Some(entry) = entry
                 && self.is_lock(entry, state).await?
             {
@@ -259,10 +306,19 @@ impl Planner<'_> {
 
     async fn put(&mut self, source: KeyValue, current: Option<&KeyValue>) -> Result<Option<Step>, CommandError> {
         let has_ended_lease = source.lease != 0 && !self.is_live(source.lease).await?;
+        self.check_lease(&source, has_ended_lease)?;
+        let Sides { origin, target, .. } = self.goal.sides;
+        let key = match origin.name() == target.name() {
+            true => source.key,
+            false => [target.name(), origin.relative(&source.key)].concat().into(),
+        };
         let action = match current {
             // Only the lease differs, and the old one cannot return.
-            Some(current) if has_ended_lease && current.value == source.value => return Ok(None),
-            _ if has_ended_lease && !self.goal.drops_ended_leases => Action::Skip,
+            Some(current) if has_ended_lease && current.value == source.value => {
+                self.leave(&key);
+                return Ok(None);
+            }
+            _ if has_ended_lease && self.goal.leases == Leases::SkipEnded => Action::Skip,
             Some(_) => Action::Update,
             None => Action::Create,
         };
@@ -271,7 +327,7 @@ impl Planner<'_> {
         let (revision, previous_lease) = current.map_or((0, 0), |current| (current.mod_revision, current.lease));
         Ok(Some(Step {
             action,
-            key: source.key,
+            key,
             value: source.value,
             lease,
             previous_lease,
@@ -280,6 +336,19 @@ impl Planner<'_> {
             in_use: None,
             frees_space,
         }))
+    }
+
+    fn check_lease(&self, source: &KeyValue, has_ended: bool) -> Result<(), CommandError> {
+        let problem = match (self.goal.leases, has_ended) {
+            (Leases::Refuse | Leases::Keep, true) => {
+                "a lease that has ended. To copy it without one, use cp --leases drop"
+            }
+            (Leases::Refuse, false) if source.lease != 0 => {
+                "a lease. Add --leases keep if the copy must expire with it, or --leases drop if it must stay"
+            }
+            _ => return Ok(()),
+        };
+        Err(CommandError::Failed(format!("nothing was written, because {} has {problem}", shown(&source.key))))
     }
 
     async fn is_live(&mut self, lease: i64) -> Result<bool, CommandError> {

@@ -8,11 +8,7 @@ use std::{
 
 use tempfile::NamedTempFile;
 
-use super::{
-    comparison::Source,
-    plan::{Goal, Plan},
-    step::Action,
-};
+use super::{comparison::Source, plan::Plan, step::Action};
 use crate::{
     api::{
         JsonObject,
@@ -23,18 +19,19 @@ use crate::{
 };
 
 /// Saves each plan in a file, and returns the advice for the user. Returns `None` if a second revert can still work.
-pub(super) async fn rescue(client: &Client, goals: &[Goal<'_>], plans: &mut [Plan<'_>]) -> Option<String> {
-    let Source::Revision(revision) = goals.first()?.source else { return None };
+pub(super) async fn rescue(client: &Client, plans: &mut [Plan<'_>]) -> Option<String> {
+    let Source::Revision(revision) = plans.first()?.goal().sides.source else { return None };
     let key = plans.iter().find_map(|plan| plan.largest.as_ref())?.key.clone();
     let read = client.range(&RangeRequest { key, revision, count_only: true, ..Default::default() }).await;
     read.err().filter(|error| error.is_compacted())?;
     let mut advice = format!("Revision {revision} was compacted meanwhile.");
-    for (goal, plan) in goals.iter().zip(plans) {
-        let name = shown(goal.target.name());
+    for plan in plans {
+        let target = plan.goal().sides.target;
+        let name = shown(target.name());
         advice += &match save(plan) {
             Ok(path) => {
-                let words = if name.is_empty() { "import --all-keys" } else { "import" };
-                let advice = client.adviser.advice("run: ", words, &[goal.target.name(), path.as_os_str().as_bytes()]);
+                let words = if name.is_empty() { "import --steps --all-keys" } else { "import --steps" };
+                let advice = client.adviser.advice("run: ", words, &[target.name(), path.as_os_str().as_bytes()]);
                 let advice = advice.unwrap_or_else(|| format!("import the file {}", path.display()));
                 format!("\nTo restore the values of {name}, {advice}")
             }

@@ -1,22 +1,25 @@
-//! `revgate revert`: writes a past state of folders as new revisions.
+//! `revgate revert`: writes a past state of folders as a new revision.
 
 use std::ffi::OsString;
 
 use clap::{ArgGroup, Args};
 
-use super::{past::PastFlags, restore::RestoreFlags};
+use super::{comparison::Sides, past::PastFlags, report::Purpose, restore::RestoreFlags};
 use crate::cli::{
     client::{Client, ClientFlags, CommandError},
-    keys::target::Target,
+    keys::{target::Target, targets::MatchFlag},
 };
 
 /// Flags of `revgate revert`.
 #[derive(Args, Clone, Debug)]
 #[command(group(ArgGroup::new("when").required(true).args(["revision", "at"])))]
 pub(in crate::cli) struct RevertFlags<const LAZY: bool = true> {
-    /// Folders, which end in a slash, or keys. They are written in this order.
+    /// Folders, which end in a slash, or keys. With --steps, they are written in this order.
     #[arg(value_name = "FOLDER/", required = true)]
     names: Vec<OsString>,
+
+    #[command(flatten)]
+    matching: MatchFlag,
 
     #[command(flatten)]
     past: PastFlags,
@@ -38,7 +41,9 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &RevertFlags) -> Re
             targets.push(target);
         }
     }
+    let selection = flags.matching.selection(&flags.names)?;
     let past = flags.past.read(&client, &targets).await?;
-    let parts = Vec::from_iter(targets.iter().map(|target| (target, past.source(target))));
-    flags.restore.restore(&client, &parts, past.time.as_deref(), true).await
+    let sides = |target| Sides { selection: selection.as_ref(), ..Sides::of(target, past.source(target)) };
+    let parts = Vec::from_iter(targets.iter().map(sides));
+    flags.restore.restore(&client, Purpose::Revert(past.revision), &parts, past.time.as_deref(), true).await
 }

@@ -1,4 +1,4 @@
-//! Writes a plan in transactions. Each write requires that its key is still at the revision in the plan.
+//! Writes a plan in several transactions, for `--steps`. Each write requires that its key is still as in the plan.
 //!
 //! etcd's API does not report the limits of a member, so a transaction that is refused for its size is split. A key
 //! that cannot be written is reported, and the other keys are still written.
@@ -22,12 +22,13 @@ use crate::{
             request_op::Request,
         },
     },
-    cli::client::{Client, ClientError, CommandError, IdempotencyKey, Reply, WriteError, Writes, steps},
+    cli::client::{
+        Client, ClientError, CommandError, IdempotencyKey, Reply, WriteError, Writes,
+        steps::{self, V3_STEPS_MAX},
+    },
     service::simple_txn::operation,
 };
 
-/// Maximum number of steps in a transaction: the default of `--max-txn-ops`.
-const BATCH_STEPS_MAX: usize = 128;
 /// Maximum size of a transaction with several steps, in bytes: less than the default of `--max-request-bytes`.
 const TXN_BYTES_MAX: usize = 1 << 20;
 /// Pause after a quota has refused a transaction for its rate.
@@ -80,7 +81,7 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
             client,
             writes: Writes::new(client),
             report,
-            steps_max: BATCH_STEPS_MAX,
+            steps_max: V3_STEPS_MAX,
             bytes_max: TXN_BYTES_MAX,
             batch: Vec::new(),
             batch_bytes: 0,
@@ -211,12 +212,14 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
 /// Fails if the member would refuse a step. Writes nothing, because the condition of the request never holds.
 pub(super) async fn try_out(client: &Client, step: &Step) -> Result<(), CommandError> {
     let mut request = transaction(std::slice::from_ref(step));
-    request.compare = vec![condition(step, CompareResult::Less, 0)];
+    request.compare = vec![condition(&step.key, CompareResult::Less, 0)];
     despite_rate(async || Ok(client.call_once::<TxnResponse>("/v3/kv/txn", &request).await?)).await.map(drop)
 }
 
 /// Repeats a write while a quota refuses it for its rate.
-async fn despite_rate<T>(mut write: impl AsyncFnMut() -> Result<T, CommandError>) -> Result<T, CommandError> {
+pub(super) async fn despite_rate<T>(
+    mut write: impl AsyncFnMut() -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
     let deadline = Instant::now() + RATE_WAIT_MAX;
     loop {
         match write().await {
@@ -242,7 +245,7 @@ fn kv_transaction(batch: &[Step]) -> Option<Bytes> {
 }
 
 /// Returns a transaction that writes all steps if none of their keys has changed.
-fn transaction(steps: &[Step]) -> TxnRequest {
+pub(super) fn transaction(steps: &[Step]) -> TxnRequest {
     let write = |Step { action, key, value, lease, .. }: &Step| match action {
         Action::Delete => Request::RequestDeleteRange(DeleteRangeRequest { key: key.clone(), ..Default::default() }),
         _ => Request::RequestPut(PutRequest {
@@ -253,18 +256,18 @@ fn transaction(steps: &[Step]) -> TxnRequest {
         }),
     };
     TxnRequest {
-        compare: steps.iter().map(|step| condition(step, CompareResult::Equal, step.revision)).collect(),
+        compare: steps.iter().map(|step| condition(&step.key, CompareResult::Equal, step.revision)).collect(),
         success: steps.iter().map(write).map(operation).collect(),
         failure: Vec::new(),
     }
 }
 
 /// Compares the revision of a key. A missing key is at revision 0.
-fn condition(step: &Step, result: CompareResult, revision: i64) -> Compare {
+pub(super) fn condition(key: &Bytes, result: CompareResult, revision: i64) -> Compare {
     Compare {
         result: result.into(),
         target: CompareTarget::Mod.into(),
-        key: step.key.clone(),
+        key: key.clone(),
         target_union: Some(TargetUnion::ModRevision(revision)),
         ..Default::default()
     }
