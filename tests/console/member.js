@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, renameSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { resolve } from "node:path";
 import { setTimeout } from "node:timers/promises";
@@ -41,8 +41,13 @@ export class Member {
   url = freeUrl();
   headers = {};
 
-  /** `wrapper` is a command that runs the member. */
-  constructor({ flags = [], wrapper = [] }) {
+  /** `wrapper` is a command that runs the member. With `release`, the member upgrades the recorded store of that commit. */
+  constructor({ flags = [], wrapper = [], release }) {
+    if (release) {
+      const archive = fileURLToPath(new URL(`../released/releases/${release}/stopped.tar.gz`, import.meta.url));
+      execFileSync("tar", ["-xzf", archive], { cwd: this.directory });
+      renameSync(`${this.directory}/default`, `${this.directory}/revgate.data`);
+    }
     this.command = [
       ...wrapper, resolve(process.env.REVGATE), "serve", "--data-dir=revgate.data",
       `--listen-client-urls=${this.url}`, "--bcrypt-cost=4", "--wal-segment-bytes=4194304", ...flags,
@@ -102,6 +107,38 @@ export class Member {
     return this.call("kv/deleterange", { key: btoa(key) });
   }
 
+  /** Sends a write to /kv, and returns its result. */
+  async #write(method, path, body) {
+    const response = await fetch(`${this.url}/kv${path}`, { method, headers: this.headers, body });
+    const json = await response.json();
+    assert.ok(response.ok, `${path}: ${json.detail}`);
+    return json;
+  }
+
+  putWithTtl(key, value, seconds) {
+    return this.#write("PUT", `/${key}?ttl=${seconds}`, value);
+  }
+
+  deleteFolder(folder) {
+    return this.#write("DELETE", `/${folder}?recursive`);
+  }
+
+  transact(...steps) {
+    return this.#write("POST", "", JSON.stringify({ do: steps }));
+  }
+
+  async revision() {
+    return Number((await this.call("kv/range", { key: "AA==" })).header.revision);
+  }
+
+  async leaseOf(key) {
+    return (await this.call("kv/range", { key: btoa(key) })).kvs[0].lease;
+  }
+
+  async grantedTtl(key) {
+    return (await this.call("lease/timetolive", { ID: await this.leaseOf(key) })).grantedTTL;
+  }
+
   /** Returns all keys and values as an object. */
   async content() {
     const { kvs = [] } = await this.call("kv/range", { key: "AA==", range_end: "AA==" });
@@ -125,8 +162,8 @@ export class Member {
     await this.logIn();
   }
 
-  async logIn() {
+  async logIn(password = "secret") {
     this.headers = {};
-    this.headers.Authorization = (await this.call("auth/authenticate", { name: "root", password: "secret" })).token;
+    this.headers.Authorization = (await this.call("auth/authenticate", { name: "root", password })).token;
   }
 }

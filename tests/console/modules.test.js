@@ -12,8 +12,8 @@ const { transformSync } = createRequire(import.meta.url)("esbuild");
 // Each file is compressed on its own, as in a response. Long names then cost little.
 const START_BYTES_MAX = 50_000;
 const ON_DEMAND_BYTES_MAX = 15_000;
-/** Screens that `main.js` imports when they are opened. */
-const ON_DEMAND = ["usage.js", "leases.js", "users.js"];
+/** Modules that load when they are first used. */
+const ON_DEMAND = ["usage.js", "leases.js", "users.js", "folders.js"];
 const WEB = new URL("../../src/api/console/web/", import.meta.url);
 const files = readdirSync(WEB, { recursive: true }).filter(name => statSync(new URL(name, WEB)).isFile());
 const source = name => readFileSync(new URL(name, WEB), "utf8");
@@ -145,6 +145,8 @@ test("times appear in the zone of the viewer, and missing ones do not appear", (
 test("a typed time is in the zone of the viewer unless it has its own", () => {
   const cases = {
     "09:30": "2025-12-26T08:30:00.000Z",
+    "9:30": "2025-12-26T08:30:00.000Z",
+    "2025-07-01 9:30:15": "2025-07-01T07:30:15.000Z",
     "2025-07-01 09:30:15": "2025-07-01T07:30:15.000Z",
     "2025-07-01T09:30:15.25": "2025-07-01T07:30:15.250Z",
     "2025-07-01t09:30z": "2025-07-01T09:30:00Z",
@@ -159,6 +161,17 @@ test("a typed time is in the zone of the viewer unless it has its own", () => {
   for (const text of ["2025-02-30 09:30", "2025-03-30 02:30", "25:00", "24:00"]) {
     assert.throws(() => time.parseTime(text), /does not exist in Europe.Berlin/, text);
   }
+});
+
+test("errors of the member appear without the prefixes of etcd", async () => {
+  const { reword } = await import(`${copy}/errors.js`);
+  for (const [text, expected] of [
+    ["etcdserver: mvcc: database space exceeded", /^The store is full/],
+    ["etcdserver: mvcc: database space exceeded for 'mvcc: a/': write less", /^The write exceeds the quota for 'mvcc: a/],
+    ["etcdserver: mvcc: required revision has been compacted: begin the list anew", /^A compaction has removed/],
+    ["grpc: received message larger than max (3145728 vs. 2097152)", /^The request is too large.$/],
+    ["auth: authentication failed", /^Authentication failed$/],
+  ]) assert.match(reword(text), expected);
 });
 
 test("every value survives a text area", () => {

@@ -103,7 +103,7 @@ interface Dialog {
   submit?: (fields: Record<string, any>) => unknown;
   /** Text of the button that closes the dialog, or "" for no button. */
   cancel?: string;
-  other?: { text: string; action: Action };
+  other?: { text: string; action: (fields: Record<string, any>) => unknown };
 }
 
 // State of the screens
@@ -114,7 +114,16 @@ type Stamp = { time?: string; user?: string };
 type Moment = { at?: string; revision: number; time?: string };
 /** The result of `?decode`. An ordinary value has none of these fields. */
 type Decoded = { object?: any; encrypted?: string; decode_error?: string };
-type Entry = Stamp & Decoded & { key: Bytes; value: Bytes; revision: number; version?: number; lease?: string; deleted?: boolean };
+type Entry = Stamp & Decoded & {
+  key: Bytes;
+  value: Bytes;
+  revision: number;
+  version?: number;
+  lease?: string;
+  deleted?: boolean;
+  /** True if the value was not read, because the folder is too large. */
+  isBare?: boolean;
+};
 type OpenKey = {
   key: Bytes;
   entry: Entry | null;
@@ -128,7 +137,16 @@ type OpenKey = {
 /** Without `formatted`, only JSON is formatted. */
 type Shows = { stored: boolean; secrets: boolean; formatted?: boolean };
 type Editable = { text: string; isHex?: boolean; bom?: string; newline?: string };
-type Draft = Editable & { url: string; key: Bytes; name: string; ttl: string; base: Entry | null; isChanged?: boolean };
+type Draft = Editable & {
+  url: string;
+  key: Bytes;
+  name: string;
+  ttl: string;
+  base: Entry | null;
+  isChanged?: boolean;
+  /** TTL that the lease of `base` was granted with. */
+  granted?: string;
+};
 /** A planned write. Without `from`, it creates the key. Without `to`, it deletes the key. */
 type Step = {
   key: Bytes;
@@ -136,7 +154,31 @@ type Step = {
   to?: Entry | null;
   /** Group in the preview of an undo, if the key has changed again. */
   conflict?: string;
+  /** TTL that replaces the ended lease of `to`. */
+  ttl?: string;
+  /** True if the lease of `to` is not the stored one, so that a copy would write the wrong lease. */
+  hasOtherLease?: boolean;
 };
+/** The folders, or else the keys, that an action reads. */
+type Scope = { folders?: Bytes[]; keys?: Bytes[] };
+interface Plan {
+  /** A step for each key that was read, including the keys that stay as they are. */
+  all: Step[];
+  /** Prefixes that must be unchanged since `revision`. Without them, each written key has its own condition. */
+  folders?: Bytes[];
+  revision?: number;
+  /** Revision at which the store has the entries in `to`. An upload has none. */
+  source?: number;
+  /** One step of /kv that has the effect of all steps. */
+  command?: object;
+  /** True after the store has refused the steps and conditions for folders. */
+  isPlain?: boolean;
+}
+/** `shown` lists the steps to offer, by default all of the plan. */
+type Proposal = { verb: string; subject: string; plan: Plan; undo: Undo; shown?: Step[]; warning?: unknown };
+type Copied = { name: Bytes; isFolder: boolean; isMove: boolean };
+/** The first keys that a revision has changed, and the common folder for each type of event. */
+type Extent = { revision: number; keys: Set<Bytes>; hasMore?: boolean; folders: Record<string, Bytes> };
 /** Revisions of the written keys, with 0 for a deleted key. */
 type Written = Map<Bytes, number>;
 /** Offers to restore the written keys to an earlier revision. */
@@ -160,6 +202,7 @@ interface Change {
   sides: string[];
   arrivedAt: number;
   stamp?: Stamp;
+  extent: Extent;
   /** Number of keys of a mass delete. */
   count?: number;
   /** True if `count` may be too low. */
@@ -216,6 +259,8 @@ interface Feed {
   heldUntil: number;
   /** Number of changes that have arrived since the rows were last updated. */
   heldBack: number;
+  /** Extent of the latest revision. */
+  extent?: Extent;
   /** Deletions of the latest revision that has any. */
   deletes?: Change & { first: Bytes; count: number };
   /** True if older changes may have been dropped. */
@@ -231,7 +276,10 @@ type PlainEntry = Omit<Entry, "key" | "value"> & { key?: string; key64?: string;
 type Page = { revision: number; count: number; keys: PlainEntry[]; folders?: string[]; folders64?: string[]; next?: string };
 type KeyValue = { key: string; value?: string; create_revision?: string; mod_revision: string; version?: string; lease?: string };
 type RangeResponse = { kvs?: KeyValue[]; count?: string; more?: boolean };
-type WatchEvent = { type?: string; kv: KeyValue; prev_kv?: KeyValue };
+/** Changes adds `extent`. */
+type WatchEvent = { type?: string; kv: KeyValue; prev_kv?: KeyValue; extent: Extent };
+type TimeToLive = { TTL?: string | number; grantedTTL?: string; keys?: string[] };
+type TxnResult = { revision: number; results: { deleted: number }[] };
 type LeaseList = { leases?: { ID: string }[] };
 type KeyHistory = { history: PlainEntry[]; more?: boolean; compact_revision?: number } | null;
 type TxnResponse = { responses?: { response_range: RangeResponse }[] };
@@ -340,11 +388,36 @@ interface Pipeline {
 // Signatures of functions
 
 type RestoreKey = (key: Bytes, revision: number, isUndo?: boolean) => Promise<void>;
-type RestoreFolder = (folder: Bytes, moment: Moment, select?: (steps: Step[]) => Step[]) => Promise<void>;
 /** The tile is marked if `codes` matches the code of a finding. */
 type Tile = (title: string, value: string, rest: unknown, codes?: RegExp, kind?: string) => unknown;
-type Preview = (verb: string, subject: string, all: Step[], undo: Undo, warning?: unknown) => Promise<void>;
-type StepsTo = (folder: Bytes, wanted: Entry[]) => Promise<Step[]>;
+type StepsTo = (current: Entry[], wanted: Entry[], rename?: (key: Bytes) => Bytes) => Step[];
+type ReadFolder = (folder: Bytes, revision: number, bytesMax?: number) => Promise<Entry[]>;
+type ReadScope = (scope: Scope, revision: number, bytesMax?: number) => Promise<Entry[]>;
+type PlanRestore = (scope: Scope, source: number) => Promise<Plan>;
+type UndoKeys = (
+  scope: Scope,
+  before: number,
+  written: Written,
+  options: { verb: string; subject: string; conflict?: string },
+) => Promise<void>;
+type UndoRevision = (scope: Scope, revision: number) => Promise<void>;
+type PreviewCopy = (copied: Copied, target: Bytes, dropsLeases: boolean) => Promise<void>;
+type CommitDelete = (folder: Bytes, revision: number) => Promise<{ revision: number; deleted: number }>;
+/** `leases` records for each lease if it is alive. */
+type Classify = (step: Step, leases: Map<string, boolean>) => Promise<string>;
+type OfferSteps = (proposal: Proposal, steps: Step[], reason: string) => void;
+type Apply = (steps: Step[], fields: { ttl?: string }) => Promise<void>;
+type PostTxn = (conditions: object[], steps: object[]) => Promise<TxnResult>;
+type FolderCondition = (folder: Bytes, revision: number) => object;
+type CopyStep = (from: Bytes, to: Bytes, revision?: number, leases?: string) => object;
+type ReadValue = (to: Entry, source?: number) => Promise<string>;
+type KeySteps = (steps: Step[], source: number | undefined, mayCopy: boolean) => Promise<Record<string, any>[]>;
+type FolderStep = (folder: Bytes, all: Step[], chosen: Set<Step>, source?: number) => object | null;
+type FolderFor = (plan: Plan, key: Bytes) => Bytes;
+type CommitFolders = (plan: Plan, steps: Step[], byFolder: boolean) => Promise<TxnResult | null>;
+type Commit = (plan: Plan, steps: Step[]) => Promise<number>;
+type MenuItem = (text: string, action: (actions: typeof import("./folders.js")) => unknown, kind?: string) => unknown;
+type TtlField = (text: string, value?: string, placeholder?: string) => unknown;
 type JsonField = (name: string, bytes: Bytes) => object;
 type ParseUpload = (folder: Bytes, bytes: Uint8Array) => Entry[];
 type ChangeView = (change: Change, i: number, all: Change[]) => unknown;
@@ -394,7 +467,7 @@ type Send = (url: string, init: RequestInit) => Promise<any>;
 type SendWithLogin = (url: string, init: RequestInit, transmit?: Send) => Promise<any>;
 /** `isSent` is true after a temporary failure, and `mayHaveWritten` after one that was not the member's refusal. */
 type Unsettled = { id: string; key: string; expiry: number; isSent?: boolean; mayHaveWritten?: boolean } | null;
-type Curl = (url: string, body?: object) => string;
+type Curl = (url: string, body?: object, options?: string) => string;
 type CurlPut = (url: string, headers: Record<string, string>, value: Bytes) => string;
 type PutOf = (draft: Draft, key: Bytes, base: Entry | null) => { url: string; headers: Record<string, string>; value: Bytes };
 type Read = (url: string, body?: object) => Promise<any>;

@@ -42,6 +42,7 @@ check_types() {
 modules="$TOOL_DIR/console"
 node_packages console tests/console/package.json || skip "Node.js or the packages in tests/console/package.json are not available here"
 have ip iproute2 || true
+have jq jq || true
 have chromium chromium || skipped "console: the scenarios need Chromium"
 end_of_setup
 

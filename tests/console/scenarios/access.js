@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { centralScenario, scenario } from "../harness.js";
 import { inspectIfLong } from "../picture.js";
 
-const WRITES = /^(New key|Create|Edit|Review|Delete|Upload|Restore|Undo|Revoke|Compact|Turn on|Set a quota)/;
+const WRITES = /^(New key|Create|Edit|Review|Delete|Rename|Upload|Restore|Undo|Revoke|Compact|Turn on|Set a quota)/;
 
 /** Writes two versions of a key with a lease, in revisions 2 and 3. */
 async function prepare(member) {
@@ -26,6 +26,7 @@ async function assertNoWrites(tab, query = "") {
     await tab.goto(path + query);
     await tab.sees(text);
     assert.deepEqual(await tab.page.locator("a, button").getByText(WRITES).allTextContents(), [], path);
+    assert.equal(await tab.page.getByText("Copy to…").count(), 0, path);
   }
   await tab.click(/old → new/);
   await tab.sees("+ new");
@@ -118,7 +119,7 @@ scenario("a user is offered only the writes that the roles allow", refusals, asy
   assert.deepEqual(await offers(), []);
   await tab.goto("keys/app/flags/a");
   await tab.row("a").waitFor();
-  assert.deepEqual(await offers(), ["Upload…", "Restore…", "Delete folder…", "New key", "Edit", "Delete"]);
+  assert.deepEqual(await offers(), ["Rename…", "Upload…", "Restore…", "Delete folder…", "New key", "Edit", "Rename…", "Delete"]);
 });
 
 centralScenario("Cluster and Health name the role that they need", refusals, async ({ member, open }) => {

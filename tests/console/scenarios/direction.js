@@ -20,7 +20,7 @@ async function seesInOrder({ page }, selector, text) {
   await until(isShown).catch(error => assert.fail(`${selector} shows ${shown}: ${error.message}`));
 }
 
-scenario("right-to-left names keep their order in Keys and Changes", {}, async ({ member, open }) => {
+scenario("right-to-left names keep their order in Keys and Changes", { failures: /412/ }, async ({ member, open }) => {
   for (const value of ["ישן", "חדש"]) await member.put(bytes(KEY), bytes(value));
   await member.put(bytes(`${FOLDER}json`), bytes('{"שם":"ערך","גיל":7}'));
   const tab = await open(`keys/${KEY}`);

@@ -43,9 +43,10 @@ centralScenario("As curl reads the keys and changes of a view from /kv", {}, asy
     await tab.sees(text);
     await tab.click("As curl");
     const commands = await tab.page.locator("dialog pre").allTextContents();
-    assert.deepEqual(commands, Object.keys(expected).map(path => `curl '${member.url}/kv/${path}'`));
+    const options = view.startsWith("changes") ? "-N " : "";
+    assert.deepEqual(commands, Object.keys(expected).map(path => `curl ${options}'${member.url}/kv/${path}'`));
     for (const [i, pattern] of Object.values(expected).entries()) {
-      const curl = spawn("sh", ["-c", `exec ${commands[i]} -fsSN`]);
+      const curl = spawn("sh", ["-c", `exec ${commands[i]} -fsS`]);
       let output = "";
       curl.stdout.on("data", data => output += data);
       await until(() => pattern.test(output)).finally(() => curl.kill());

@@ -71,7 +71,7 @@ scenario("an expired page stays hidden without its prompt", refusals, async ({ m
   assert.equal(isShown, false);
   await assertHidden(tab);
   await tab.logIn("anna");
-  await tab.sees("anna", /permission/);
+  await tab.sees("anna", /Permission denied/);
   await assertCleared(tab);
 });
 
@@ -120,7 +120,7 @@ scenario("a user loses what was read before authentication was on", refusals, as
   await member.enableAuthentication();
   await member.put("vault/other", "");
   await tab.logIn("anna");
-  await tab.sees("anna", /permission/);
+  await tab.sees("anna", /Permission denied/);
   await assertCleared(tab);
 });
 

@@ -119,6 +119,16 @@ centralScenario("a delete and its undo survive lost responses", FAILURES, async 
   assert.deepEqual([keys.length, await member.content()], [4, { key: "value" }]);
 });
 
+scenario("the delete of a folder survives a lost response", FAILURES, async ({ member, open }) => {
+  await member.put("app/key", "value");
+  const tab = await open("keys/app/");
+  const keys = await inject(tab, loseResponse);
+  await tab.menu("Delete folder…");
+  await tab.click("Delete");
+  await tab.sees("Deleted 1 key");
+  assert.deepEqual(keys, [keys[0], keys[0]]);
+});
+
 scenario("the delete of a key that ends with a slash spares the folder", { failures: /404/ }, async ({ member, open }) => {
   for (const key of ["app/", "app/inner"]) await member.put(key, "value");
   const tab = await open("keys/app/?key=app/");

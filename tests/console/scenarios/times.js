@@ -84,6 +84,7 @@ scenario("a member without times shows none", { failures: /404/ }, async ({ memb
   const body = versions.map(version => `${JSON.stringify({ type: "put", ...version })}\n`).join("");
   await tab.page.route(/\/kv\/\?watch/, route => route.fulfill({ contentType: "application/x-ndjson", body }));
   await tab.page.route(/\/kv\/key\?history/, route => route.fulfill({ json: { history: versions.toReversed() } }));
+  await tab.page.route(/\/kv\/key\?meta/, route => route.fulfill({ json: { ...versions[1], version: 2 } }));
   await tab.goto("changes/");
   await tab.sees("no time for some changes");
   await member.put("key", "two");

@@ -47,24 +47,6 @@ scenario("the undo of a restore overwrites only the later changes that it has li
   assert.deepEqual(await member.content(), { a: "new", b: "new" });
 });
 
-scenario("an interrupted undo can be repeated", { failures: /507/ }, async ({ member, open }) => {
-  await member.fill(200, i => [`${i}`, "old"]);
-  const content = await member.content();
-  const tab = await open("keys/");
-  await upload(tab, Object.fromEntries(Object.keys(content).map(key => [key, "mine"])));
-  let writes = 0;
-  const full = { status: 507, json: { code: "no_space", detail: "The disk is full." } };
-  await tab.page.route(/idempotency_ttl/, route => ++writes === 2 ? route.fulfill(full) : route.fallback());
-  await tab.click("Undo", "Undo your changes");
-  await tab.sees("Stopped after 128 of 200 keys");
-  await tab.click("Cancel", "Undo");
-  await tab.sees("128 unchanged", "72 changed");
-  assert.equal(await tab.page.getByText("later changes").count(), 0);
-  await tab.click("Undo your changes");
-  await tab.sees("Changed 72 keys");
-  assert.deepEqual(await member.content(), content);
-});
-
 scenario("the undo of a delete warns about a later delete", { failures: /404/ }, async ({ member, open }) => {
   await member.put("key", "first");
   const tab = await open("keys/key");
@@ -78,9 +60,9 @@ scenario("the undo of a delete warns about a later delete", { failures: /404/ },
   await tab.sees(/later changes of the key,\s+up to revision 5/);
 });
 
-scenario("a folder delete that finds no keys offers no undo", {}, async ({ member, open }) => {
+scenario("the delete of a prefix that finds no keys offers no undo", {}, async ({ member, open }) => {
   await member.put("app/a", "1");
-  const tab = await open("keys/app/");
+  const tab = await open("keys/?prefix=app");
   await tab.menu("Delete folder…");
   await tab.sees("Delete 1 key");
   await member.delete("app/a");

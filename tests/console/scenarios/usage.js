@@ -7,7 +7,6 @@ import { inspect } from "../picture.js";
 
 const REPORTS = "/registry/example.com/reports/";
 const quotas = async member => (await (await fetch(`${member.url}/quota`)).json()).quotas;
-const deleteFolder = (member, folder) => fetch(`${member.url}/kv/${folder}?recursive`, { method: "DELETE" });
 
 centralScenario("sizes appear beside folders, and Usage descends into them", {}, async ({ member, open }) => {
   const markup = "<img src=x onerror=alert(1)>/";
@@ -51,10 +50,11 @@ scenario("a quota is set, changed and removed", {}, async ({ member, open }) => 
   await tab.click("Change…");
   await tab.fill("Keys", "");
   await tab.fill("Writes per second", "100");
+  await tab.fill("Bytes per second", "500 MB");
   await tab.click("Set");
   await tab.sees("up to 100 writes/s");
-  const [{ prefix, keys, bytes, each_child }] = await quotas(member);
-  assert.deepEqual([prefix, keys, bytes, each_child], ["app/", undefined, 1.5 * 2 ** 20, true]);
+  const [{ prefix, keys, bytes, bytes_per_second, each_child }] = await quotas(member);
+  assert.deepEqual([prefix, keys, bytes, bytes_per_second, each_child], ["app/", undefined, 1.5 * 2 ** 20, 5e8, true]);
   await tab.click("Remove…", "Remove");
   await tab.sees("Removed the quota");
   assert.deepEqual(await quotas(member), []);
@@ -88,7 +88,7 @@ scenario("a mass delete is one row with its total", {}, async ({ member, open })
   await member.put("app/last", "before the deletes");
   const tab = await open("changes/");
   await tab.sees("before the deletes");
-  for (const folder of ["app/many/", "app/few/"]) await deleteFolder(member, folder);
+  for (const folder of ["app/many/", "app/few/"]) await member.deleteFolder(folder);
   await tab.page.locator("[data-row]", { hasText: /delete\s+app\/few\/2/ }).waitFor();
   assert.equal(await tab.page.locator(".tag.delete").count(), 4);
   await tab.click("delete app/many/ 500 keys", "Show the folder before");
@@ -97,7 +97,7 @@ scenario("a mass delete is one row with its total", {}, async ({ member, open })
 
 scenario("a mass delete of large values has its exact total", {}, async ({ member, open }) => {
   await member.fill(4000, i => [`big/${i}`, "x".repeat(8000)]);
-  const { revision } = await (await deleteFolder(member, "big/")).json();
+  const { revision } = await member.deleteFolder("big/");
   const tab = await open(`changes/?since=${revision - 1}`);
   await tab.sees(/^4,000 keys$/);
   assert.equal(await tab.page.locator("[data-row]").count(), 1);

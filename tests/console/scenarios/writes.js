@@ -37,9 +37,6 @@ scenario("a new key does not replace an existing one", { failures: /412/ }, asyn
   await tab.seesValue("{}");
 });
 
-const timeToLive = async (member, key) =>
-  (await member.call("lease/timetolive", { ID: await leaseOf(member, key) })).grantedTTL;
-
 centralScenario("a new key has a TTL, and a bad TTL loses no text", { failures: /40[01]/ }, async ({ member, open }) => {
   await member.addUser("anna", "developer", ["READWRITE", "app/"]);
   await member.enableAuthentication();
@@ -65,7 +62,7 @@ centralScenario("a new key has a TTL, and a bad TTL loses no text", { failures: 
   await tab.seesValue("edited");
   await tab.control("Edit").waitFor();
   assert.deepEqual(await member.content(), { "app/session": "edited" });
-  assert.equal(await timeToLive(member, "app/session"), "5400");
+  assert.equal(await member.grantedTtl("app/session"), "5400");
 });
 
 scenario("a new key with a TTL replaces an existing one only on request", { failures: /412/ }, async ({ member, open }) => {
@@ -76,10 +73,10 @@ scenario("a new key with a TTL replaces an existing one only on request", { fail
   await tab.fill("TTL", "600");
   await tab.save("mine");
   await tab.sees("+ theirs", "TTL: 600");
-  assert.equal(await leaseOf(member, "key"), LEASE);
+  assert.equal(await member.leaseOf("key"), LEASE);
   await tab.click("Overwrite with mine");
   await tab.sees("Saved as revision");
-  assert.equal(await timeToLive(member, "key"), "600");
+  assert.equal(await member.grantedTtl("key"), "600");
 });
 
 scenario("As curl has the write of the editor", {}, async ({ member, open }) => {
@@ -96,14 +93,14 @@ scenario("As curl has the write of the editor", {}, async ({ member, open }) => 
   await tab.fill("TTL", "10m");
   const create = await copyCommand();
   assert.deepEqual([create().ttl, create().status], [600, 412]);
-  await member.put("binary", "\0", await leaseOf(member, "it's"));
+  await member.put("binary", "\0", await member.leaseOf("it's"));
   await tab.row("binary").click();
   await tab.click("Edit");
   await tab.fill("Value in hexadecimal", "00 ff 0d");
   const change = await copyCommand();
   assert.deepEqual([change().revision, change().status], [4, 412]);
   assert.deepEqual(await member.content(), { "it's": value, binary: "\0\xff\r" });
-  assert.equal(await timeToLive(member, "binary"), "600");
+  assert.equal(await member.grantedTtl("binary"), "600");
 });
 
 centralScenario("edits keep line endings, byte order marks, binary data and leases", {}, async ({ member, open }) => {
@@ -152,7 +149,7 @@ scenario("the history restores a deleted key", { failures: /404/ }, async ({ mem
 
 scenario("a folder of 300 keys is deleted and restored", {}, async ({ member, open }) => {
   await member.fill(300, i => [`app/${i}\xff`, `\0${i}`]);
-  // These values do not fit into one transaction.
+  // These values do not fit into one request.
   for (const i of [0, 1, 2]) await member.put(`app/${i}\xff`, "x".repeat(700_000));
   await member.put("app0", "outside");
   const content = await member.content();
@@ -167,7 +164,7 @@ scenario("a folder of 300 keys is deleted and restored", {}, async ({ member, op
   assert.deepEqual(await member.content(), { app0: "outside" });
   await tab.click("Undo");
   await tab.sees("300 new");
-  await tab.click("Undo your changes");
+  await tab.click("Undo the changes");
   await tab.sees("Changed 300 keys");
   assert.deepEqual(await member.content(), content);
 });
@@ -187,7 +184,7 @@ centralScenario("a change after the preview stops a delete and a restore", { fai
   await tab.menu("Restore…");
   await tab.fill("Revision", String(revision));
   await tab.click("Preview");
-  await tab.sees("1 deleted", "1 skipped (lease ended)");
+  await tab.sees("1 deleted", "1 whose lease has ended");
   await member.put("app/b", "3");
   await tab.click("Restore");
   await tab.sees("Another client");
@@ -230,15 +227,13 @@ centralScenario("the console and the command line read the files of each other",
   await tab.click("Preview", "Upload");
   await tab.sees("Changed 4 keys");
   assert.deepEqual(await member.content(), content);
-  assert.equal(await leaseOf(member, "a/held"), LEASE);
+  assert.equal(await member.leaseOf("a/held"), LEASE);
 
   const [download] = await Promise.all([tab.page.waitForEvent("download"), tab.menu("Download as JSON")]);
   revgate("del", "-r", "a/");
   revgate("import", "a/", await download.path(), "--yes");
   assert.deepEqual(await member.content(), content);
 });
-
-const leaseOf = async (member, key) => (await member.call("kv/range", { key: btoa(key) })).kvs[0].lease;
 
 scenario("a restore uses the old lease unless it has ended", {}, async ({ member, open }) => {
   for (const ID of [1, 2, 3]) await member.call("lease/grant", { ID, TTL: 3600 });
@@ -254,7 +249,7 @@ scenario("a restore uses the old lease unless it has ended", {}, async ({ member
   await tab.sees("Restore the store to revision 5", "(no lease)");
   await tab.click("Restore");
   await tab.sees("Changed 4 keys");
-  assert.deepEqual(await Promise.all(keys.map(key => leaseOf(member, key))), [undefined, "1", "3", undefined]);
+  assert.deepEqual(await Promise.all(keys.map(key => member.leaseOf(key))), [undefined, "1", "3", undefined]);
 });
 
 scenario("a restore deletes no key of a lock or of a running program", {}, async ({ member, open }) => {
@@ -269,7 +264,7 @@ scenario("a restore deletes no key of a lock or of a running program", {}, async
   await tab.sees("2 deleted", "2 skipped (in use)");
   await tab.click("Restore");
   await tab.sees("Changed 2 keys");
-  assert.equal(await leaseOf(member, "registered"), LEASE);
+  assert.equal(await member.leaseOf("registered"), LEASE);
 });
 
 scenario("an upload keeps the current lease", {}, async ({ member, open }) => {
@@ -281,7 +276,7 @@ scenario("an upload keeps the current lease", {}, async ({ member, open }) => {
   await tab.page.setInputFiles("[type=file]", file);
   await tab.click("Preview", "Upload");
   await tab.sees("Changed 1 key");
-  assert.equal(await leaseOf(member, "key"), LEASE);
+  assert.equal(await member.leaseOf("key"), LEASE);
 });
 
 scenario("the undo of a folder delete keeps later writes", {}, async ({ member, open }) => {
@@ -293,7 +288,7 @@ scenario("the undo of a folder delete keeps later writes", {}, async ({ member, 
   for (const key of ["app/b", "app/c"]) await member.put(key, "new");
   await tab.click("Undo");
   await tab.sees("1 new", "1 skipped (changed since)");
-  await tab.click("Undo your changes");
+  await tab.click("Undo the changes");
   await tab.sees("Changed 1 key");
   assert.deepEqual(await member.content(), { "app/a": "old", "app/b": "new", "app/c": "new" });
 });
@@ -312,7 +307,7 @@ scenario("a write that fails after its dialog was closed is reported", { failure
   await tab.page.locator("dialog").waitFor({ state: "detached" });
   await member.put("key", "three");
   release();
-  await tab.sees("Undo the change of key in revision 3 failed. Stopped after 0 of 1 key");
+  await tab.sees("Undo the change of key in revision 3 failed. Another client has changed key");
 });
 
 scenario("a revoke fails if a key was attached after the preview", {}, async ({ member, open }) => {

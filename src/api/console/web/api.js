@@ -1,4 +1,5 @@
 // The only module that sends requests. Holds the token and the watch connection.
+import { reword } from "./errors.js";
 import { toText } from "./format.js";
 import { app, base, redraw, reload } from "./state.js";
 
@@ -40,26 +41,27 @@ export function abortReads() {
 	commands.clear();
 }
 
-/** Sends a request once. Errors have its `status` and `code`, and with 410 the `oldest` revision. @type {Send} */
+/** Sends a request once. Errors have `status`, `code`, the `failed` keys and the `oldest` revision. @type {Send} */
 async function send(url, init) {
 	// On plain HTTP, status 401 would otherwise open the browser's own password dialog.
 	const credentials = isSecureContext ? "same-origin" : "omit";
 	const response = await fetch(base + url, { ...init, credentials, cache: "no-store" }).catch(error => {
 		throw init.signal?.aborted ? error : new Error("The member did not respond.");
 	});
-	if (!init.method && response.status !== 401) {
+	// Other errors say nothing about permissions.
+	if (!init.method && (response.ok || response.status === 403)) {
 		const resource = url.replace(/^(\/kv\?[^&]*|[^?]*).*/, "$1");
-		writable.set(resource, response.headers.get("allow")?.includes("DELETE") ?? writable.get(resource) ?? true);
+		const isAllowed = response.headers.get("allow")?.includes("DELETE") ?? writable.get(resource) ?? true;
+		writable.set(resource, response.ok && isAllowed);
 	}
 	const type = response.headers.get("content-type") ?? "";
 	if (response.ok && type.includes("ndjson")) return response.body;
 	if (response.ok && !type.includes("json")) return null;
 	const text = await response.text();
 	if (response.ok) return JSON.parse(text, /[?&]decode/.test(url) ? exact : undefined);
-	const { detail, message = text, code, compact_revision: oldest } = text.startsWith("{") ? JSON.parse(text) : {};
-	const reason = (detail ?? message).replace("etcdserver: ", "")
-		.replace(/^mvcc: .*compacted.*/, "A compaction has removed this part of the history.");
-	throw Object.assign(new Error(reason), { status: response.status, code, oldest });
+	const problem = text.startsWith("{") ? JSON.parse(text) : {};
+	const { detail = text, message = detail, code, failed, compact_revision: oldest } = problem;
+	throw Object.assign(new Error(reword(message)), { status: response.status, code, failed, oldest, text: message });
 }
 
 /** Sends a request, and repeats it after a login if necessary. @type {SendWithLogin} */
@@ -138,10 +140,16 @@ const post = body => ({ method: "POST", body: JSON.stringify(body) });
 const quote = text => `'${text.replaceAll("'", "'\\''")}'`;
 
 /** @type {Curl} */
-export function curl(url, body) {
+export function curl(url, body, options = "") {
 	const authorization = session.token && '-H "Authorization: $TOKEN" ';
 	const data = body ? ` -d ${quote(JSON.stringify(body))}` : "";
-	return `curl ${authorization}${quote(location.origin + base + url)}${data}`;
+	return `curl ${options}${authorization}${quote(location.origin + base + url)}${data}`;
+}
+
+/** Returns the command that sets the variable `TOKEN`, which the other commands use after a login. */
+export function curlLogin() {
+	const body = quote(JSON.stringify({ name: session.user, password: "PASSWORD" }));
+	return `TOKEN=$(curl -s ${quote(`${location.origin}${base}/v3/auth/authenticate`)} -d ${body} | jq -r .token)`;
 }
 
 /** Returns the command for a PUT. Bytes that a terminal would change are in base64. @type {CurlPut} */
@@ -242,7 +250,7 @@ export async function ping() {
 	// A request hangs if the quorum is lost after its arrival. The member refuses the next one at once.
 	if (result?.name === "TimeoutError") result = await probe(SECOND_PROBE_MS_MAX);
 	app.isOnline = Boolean(result?.header);
-	app.lacksLeader = result?.message === "no leader";
+	app.lacksLeader = result?.text === "etcdserver: no leader";
 	if (app.isOnline) app.revision = Number(result.header.revision);
 	if (session.isLocked && app.isOnline && !result.enabled) setLocked(false);
 	redraw();

@@ -4,20 +4,23 @@ import { nameView } from "./bidi.js";
 import { summary } from "./diff.js";
 import { number, plural } from "./format.js";
 import { managerOf, shownValue } from "./objects.js";
-import { here, link, route } from "./state.js";
+import { canWrite, here, link, route } from "./state.js";
 import { keyUrl, mayWrite, readDecoded, readPage, readRanges, readStamps, readUser } from "./store.js";
 import { ZONE } from "./time.js";
 import { folderOf, range } from "./tree.js";
 import * as ui from "./ui.js";
-import { restoreKey } from "./writes.js";
+import { folderActions, restoreKey } from "./writes.js";
 
 const { html, when } = ui;
 const CHANGES_MAX = 200;
 /** More deletions in one revision appear as one row. */
 const DELETE_ROWS_MAX = 10;
+/** Keys that are recorded for the undo of a revision. */
+const UNDO_KEYS_MAX = 100;
 const BACKLOG_REVISIONS = 1000;
 const BUCKET_MS = 10_000;
 const HOLD_MS = 2000;
+const UNDO_ALL = "Undo the whole revision…";
 
 /** @type {Watch | null} */
 export let watch = null;
@@ -47,7 +50,15 @@ export async function load() {
 	watch = { request: { ...range(route.folder), prev_kv: true }, after: feed.since, until, onEvents };
 }
 
-const commands = () => [curl(keyUrl(route.folder, { watch: true, since: Math.max(feed.since, feed.compacted) }, true))];
+function commands() {
+	const until = route.until || route.revision;
+	const query = { watch: true, since: Math.max(feed.since, feed.compacted), progress: until && "1s" };
+	const url = keyUrl(route.folder, query, true);
+	if (!until) return [curl(url, undefined, "-N ")];
+	// A watch has no end. Progress lines let jq stop even without a later change. `halt` hangs in jq 1.6.
+	const isLate = `.revision > ${until} or .type == "progress" and .revision == ${until}`;
+	return [`${curl(url, undefined, "-sN ")} | jq -nc 'label $out | inputs | if ${isLate} then break $out else . end'`];
+}
 
 /** Adds the times and authors, which the events of /v3/watch lack. */
 async function loadStamps() {
@@ -80,16 +91,41 @@ async function loadTotals() {
 	}
 }
 
+/** Returns the deepest folder that contains a key and `folder`. @type {(key: Bytes, folder?: Bytes) => Bytes} */
+function commonFolder(key, folder = folderOf(key)) {
+	while (!key.startsWith(folder)) folder = folderOf(folder.slice(0, -1));
+	return folder;
+}
+
+/** Records where a revision has changed keys, including those that get no row. @param {WatchEvent} event */
+function addToExtent(event) {
+	const [key, revision] = [atob(event.kv.key), Number(event.kv.mod_revision)];
+	if (feed.extent?.revision !== revision) feed.extent = { revision, keys: new Set(), folders: {} };
+	const { keys, folders } = feed.extent;
+	if (keys.size < UNDO_KEYS_MAX) keys.add(key);
+	else feed.extent.hasMore = true;
+	const type = event.type ?? "PUT";
+	// A flood cuts off the events.
+	folders[type] = watch?.isFlooded ? route.folder : commonFolder(key, folders[type]);
+	feed.extent.hasMore ||= watch?.isFlooded;
+	event.extent = feed.extent;
+}
+
+/** Returns the action that undoes a whole revision, or null if the user may not. @param {Extent} extent */
+const undoAction = async extent =>
+	extent.revision > feed.compacted + 1 && canWrite() ? (await folderActions()).undoAction(extent) : null;
+
 /** Returns the event, or one row for all events of a mass delete, which can span responses. @type {Merge} */
 function mergeDeletes(event) {
-	if (!event.type) return event;
+	const { type, extent } = event;
+	if (!type) return event;
 	const [key, revision] = [atob(event.kv.key), Number(event.kv.mod_revision)];
 	// After a lost connection, an incomplete revision starts again.
 	if (feed.deletes?.revision !== revision || feed.deletes.first === key) {
-		feed.deletes = { revision, key, first: key, count: 0, type: "delete", sides: [], arrivedAt: 0 };
+		feed.deletes = { revision, key, first: key, count: 0, type: "delete", sides: [], arrivedAt: 0, extent };
 	}
 	const { deletes } = feed;
-	while (!key.startsWith(deletes.key)) deletes.key = folderOf(deletes.key.slice(0, -1));
+	deletes.key = commonFolder(key, deletes.key);
 	deletes.isPartial = watch?.isFlooded;
 	if (++deletes.count <= DELETE_ROWS_MAX) return event;
 	return deletes.count === DELETE_ROWS_MAX + 1 ? deletes : [];
@@ -98,10 +134,10 @@ function mergeDeletes(event) {
 /** @param {WatchEvent | Change} item */
 function addRow(item) {
 	if ("kv" in item) {
-		const { kv, prev_kv } = item;
+		const { kv, prev_kv, extent } = item;
 		const type = item.type ? "delete" : "put";
 		const sides = summary(prev_kv && atob(prev_kv.value ?? ""), type === "put" ? atob(kv.value ?? "") : undefined);
-		item = { revision: Number(kv.mod_revision), key: atob(kv.key), type, sides, arrivedAt: 0 };
+		item = { revision: Number(kv.mod_revision), key: atob(kv.key), type, sides, arrivedAt: 0, extent };
 	}
 	const { revision, key, count } = item;
 	for (const [id, old] of count ? feed.changes : []) {
@@ -116,6 +152,7 @@ function addRow(item) {
 /** @param {WatchEvent[]} events */
 function onEvents(events) {
 	const wanted = events.filter(({ kv }) => Number(kv.mod_revision) <= (watch?.until || Infinity));
+	wanted.forEach(addToExtent);
 	wanted.flatMap(mergeDeletes).slice(-CHANGES_MAX).forEach(addRow);
 	const live = wanted.filter(({ kv }) => Number(kv.mod_revision) > feed.openedAt);
 	const bucket = Math.floor(Date.now() / BUCKET_MS);
@@ -140,24 +177,39 @@ const hold = () => feed.heldUntil = Date.now() + HOLD_MS;
 const totalText = ({ count = 0, isPartial }) => when(isPartial, "at least ") + plural(count);
 
 /** @param {Change} change */
-const showMassDelete = change => ui.dialog({
-	title: `Revision ${number(change.revision)}`,
-	body: html`<p>Deleted ${totalText(change)} in ${nameView(change.key) || "the store"}.</p>${ui.stampView(change.stamp)}
-		<a href=${link({ folder: change.key, at: "", revision: change.revision - 1 })}>Show the folder before</a>`,
-});
+async function showMassDelete(change) {
+	const { key, revision, stamp, extent } = change;
+	const undo = await undoAction(extent);
+	ui.dialog({
+		title: `Revision ${number(revision)}`,
+		body: html`<p>Deleted ${totalText(change)} in ${nameView(key) || "the store"}.</p>${ui.stampView(stamp)}
+			<a href=${link({ folder: key, at: "", revision: revision - 1 })}>Show the folder before</a>`,
+		cancel: "Close",
+		confirm: undo ? UNDO_ALL : "",
+		submit: () => undo?.(),
+	});
+}
 
 /** @param {Change} change */
-async function showChange({ key, revision, stamp }) {
+async function showChange({ key, revision, stamp, extent }) {
 	const after = await readDecoded(key, revision);
 	const before = await readDecoded(key, revision - 1).then(entry => ({ entry }), tolerate(410));
+	const undoKey = before && mayWrite(key) && (() => restoreKey(key, revision - 1, true));
+	const undoAll = before && extent.keys.size > 1 && await undoAction(extent);
+	const [main, other] = [
+		...undoAll ? [{ text: UNDO_ALL, action: undoAll }] : [],
+		...undoKey ? [{ text: undoAll ? "Undo for this key…" : "Undo this change…", action: undoKey }] : [],
+	];
 	ui.dialog({
 		title: `Revision ${number(revision)}`,
 		body: [ui.keyLink(key), ui.stampView(stamp, managerOf(after, before?.entry)),
 			when(before || after, ui.diffView(shownValue(before?.entry), shownValue(after))),
-			when(!before, html`<p>The previous version is compacted.</p>`)],
+			when(!before, html`<p>The previous version is compacted.</p>`),
+			when(extent.keys.size > 1, html`<p>This revision has also changed other keys.</p>`)],
 		cancel: "Close",
-		confirm: before && mayWrite(key) ? "Undo this change…" : "",
-		submit: () => restoreKey(key, revision - 1, true),
+		other,
+		confirm: main?.text,
+		submit: main?.action,
 	});
 }
 

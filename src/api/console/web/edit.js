@@ -3,8 +3,8 @@ import { curlPut, tolerate, writeOnce } from "./api.js";
 import { nameView } from "./bidi.js";
 import { duration, fromEditable, isJson, label, number, toArray, toBytes, toEditable } from "./format.js";
 import { here, link, navigate, redraw, route } from "./state.js";
-import { keyUrl, readKey } from "./store.js";
-import { button, dialog, diffView, handler, html, notify, problem, when } from "./ui.js";
+import { keyUrl, readKey, readLatest, readTimeToLive } from "./store.js";
+import { button, dialog, diffView, handler, html, notify, problem, stampView, ttlField, when } from "./ui.js";
 import { restoreKey } from "./writes.js";
 
 /** Drafts by URL of the key or folder. Changed drafts survive navigation. @type {Map<string, Draft>} */
@@ -28,7 +28,7 @@ const keyOf = draft => draft.key || route.folder + toBytes(draft.name);
 function putOf(draft, key, base) {
 	const ttl = toBytes(draft.ttl.trim());
 	return {
-		url: keyUrl(key, ttl ? { ttl } : { lease: base?.lease }),
+		url: keyUrl(key, ttl ? { ttl } : { lease: (base ?? draft.base)?.lease }),
 		headers: { [base ? "If-Match" : "If-None-Match"]: String(base?.revision ?? "*") },
 		value: fromEditable(draft),
 	};
@@ -47,7 +47,8 @@ async function save(draft, key, base = draft.base) {
 	const { url, headers, value } = putOf(draft, key, base);
 	const saved = await writeOnce(url, { method: "PUT", headers, body: toArray(value) }).catch(error => {
 		error.message = error.message.replace("The parameter 'ttl'", "The TTL");
-		return tolerate(412)(error);
+		// Status 404 means that the lease has ended.
+		return error.status === 404 ? null : tolerate(412)(error);
 	});
 	if (!saved) return showConflict(draft, key);
 	close(draft, key);
@@ -59,9 +60,28 @@ async function save(draft, key, base = draft.base) {
 const ttlView = ({ ttl }) =>
 	when(ttl.trim(), html`<p>TTL: ${ttl}. The key is deleted after this time, unless a client renews it.</p>`);
 
+/** Offers a new TTL, because the key would otherwise never expire. @type {Save} */
+async function showExpiry(draft, key) {
+	// The lease of a TTL also ends with the deletion of its key, so only an author proves a deletion.
+	const latest = await readLatest(key);
+	dialog({
+		title: `${label(key)} ${latest?.user ? "was deleted" : "has expired or was deleted"}`,
+		body: [
+			html`<p>Its lease has ended during your edit. Saving creates the key again. ${stampView(latest ?? {})}</p>`,
+			diffView(draft.base?.value, fromEditable(draft)),
+			ttlField("New TTL", draft.granted),
+		],
+		cancel: "Keep editing",
+		confirm: "Save with this TTL",
+		submit: ({ ttl }) => save({ ...draft, ttl }, key, null),
+	});
+}
+
 /** @type {Save} */
 async function showConflict(draft, key) {
 	const current = await readKey(key);
+	const lease = !current && draft.base?.lease;
+	if (lease && (await readTimeToLive(lease)).ttl < 0) return showExpiry(draft, key);
 	dialog({
 		title: `${label(key)} was ${current ? "changed" : "deleted"} by another client`,
 		body: html`<div class="sides">
@@ -92,6 +112,10 @@ export function editorView(entry) {
 	const { key, folder } = route;
 	const url = draftUrl();
 	const draft = drafts.get(url) ?? { url, key, name: "", ttl: "", base: entry, ...toEditable(entry?.value ?? "") };
+	if (!drafts.has(url) && entry?.lease) {
+		// The TTL is unknown once the lease has ended. It only fills a field, so a failure does no harm.
+		readTimeToLive(entry.lease).then(({ granted }) => draft.granted = granted ? `${granted}s` : "", () => {});
+	}
 	drafts.set(url, draft);
 	/** @param {FieldEvent} event */
 	function onInput({ target }) {
@@ -99,7 +123,8 @@ export function editorView(entry) {
 		redraw();
 	}
 	return html`<form @input=${onInput} @submit=${handler(() => review(draft))}>
-		${when(draft.base?.revision !== entry?.revision, problem("This key has changed since you started to edit."))}
+		${when(draft.base?.revision !== entry?.revision,
+			problem(entry ? "This key has changed since you started to edit." : "This key no longer exists."))}
 		${when(!key, html`<label><span>Name${when(folder, [" in ", nameView(folder)])}</span>
 			<input name="name" required placeholder="folder/name" autocapitalize="off" .value=${draft.name}></label>`)}
 		<label>Value${when(draft.isHex, " in hexadecimal")}

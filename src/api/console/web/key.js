@@ -5,11 +5,11 @@ import { dropUnchangedDrafts, editorView } from "./edit.js";
 import { indent, isJson, label, leaseText, number, size, toArray, toHex, toText } from "./format.js";
 import { changeText, managerOf, shownValue } from "./objects.js";
 import { here, redraw, reload, route } from "./state.js";
-import { keyUrl, mayWrite, readDecoded, toEntry } from "./store.js";
+import { keyUrl, mayWrite, mayWriteSomewhere, readDecoded, toEntry } from "./store.js";
 import {
 	button, code, dialog, diffView, download, empty, find, html, notify, problem, stampView, summaryView, when,
 } from "./ui.js";
-import { deleteKey, restoreKey } from "./writes.js";
+import { deleteKey, folderActions, restoreKey } from "./writes.js";
 
 // Requiring the closing quote would take quadratic time.
 const TOKENS = /("(?:\\.|[^"\\\n])*"?:?|[\w./:-]+)/;
@@ -79,6 +79,9 @@ const secretsButton = ({ object }) =>
 const encryptedView = ({ encrypted }) =>
 	html`<p>The API server has encrypted this value with ${encrypted}. The store cannot read it.</p>`;
 
+/** @type {(name: Bytes, isMove: boolean) => Promise<void>} */
+const promptCopy = async (name, isMove) => (await folderActions()).promptCopy({ name, isFolder: false, isMove });
+
 /** @param {OpenKey} open */
 function valueView({ key, entry, text }) {
 	if (!entry) {
@@ -101,6 +104,8 @@ function valueView({ key, entry, text }) {
 			${when(entry.object, button(yaml ? "Stored value" : "As YAML", () => shows.stored = !shows.stored))}
 			${button("Copy", () => copy(yaml ?? text ?? toHex(entry.value)))}
 			${button("Download", () => download(label(key), toArray(entry.value)))}
+			${when(mayWriteSomewhere(), button("Copy to…", () => promptCopy(key, false)))}
+			${when(mayWrite(key), button("Rename…", () => promptCopy(key, true)))}
 			${when(mayWrite(key), button("Delete", () => deleteKey(entry), "quiet bad end"))}
 		</div>`;
 }
@@ -148,8 +153,9 @@ function historyView(open) {
 }
 
 /** @param {Entry} entry */
-const facts = ({ revision, version, value, lease }) => html`<p>revision ${number(revision)} · version ${version} ·
-	${size(value.length)} · ${leaseText(lease)}</p>`;
+const facts = ({ revision, version, value, lease, time, user }) => html`<p>revision ${number(revision)} ·
+	version ${version} · ${size(value.length)} · ${leaseText(lease)}
+	${when(time || user, ["· ", stampView({ time, user })])}</p>`;
 
 const tab = (text = "", mode = "") =>
 	html`<a href=${here({ mode, version: 0 })} aria-current=${route.mode === mode}>${text}</a>`;

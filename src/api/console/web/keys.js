@@ -5,10 +5,10 @@ import { number, plural } from "./format.js";
 import * as detail from "./key.js";
 import * as names from "./list.js";
 import { here, link, route } from "./state.js";
-import { keyUrl, mayWrite, readUser } from "./store.js";
+import { keyUrl, loadGrants, mayWrite, mayWriteSomewhere, readUser } from "./store.js";
 import { range } from "./tree.js";
 import { accessView, announce, breadcrumbs, button, curlButton, empty, html, when } from "./ui.js";
-import { deleteFolder, downloadFolder, promptRestore, promptUpload } from "./writes.js";
+import { folderActions } from "./writes.js";
 
 /** @type {Watch | null} */
 export let watch = null;
@@ -37,6 +37,7 @@ export async function load({ folder, key, revision } = route) {
 		if (error.status !== 403) throw error;
 		return readUser(session.user);
 	});
+	await loadGrants(folder);
 	const request = limitedUser ? key && { key: btoa(key) } : range(folder);
 	if (request && !revision) watch ??= { request, after: 0, onEvents };
 }
@@ -54,12 +55,24 @@ const mayChange = () => mayWrite(route.folder, true);
 const newLink = text =>
 	when(mayChange(), html`<a class="button primary" href=${link({ folder: route.folder, mode: "new" })}>${text}</a>`);
 
+/** @type {MenuItem} */
+const item = (text, action, kind) => button(text, async () => action(await folderActions()), kind);
+
+/** @param {boolean} isMove */
+const copyItem = isMove => when(route.folder.endsWith("/"),
+	item(isMove ? "Rename…" : "Copy to…", actions => actions.promptCopy({ name: route.folder, isFolder: true, isMove })));
+
 const menuView = () => html`<details class="menu">
 	<summary class="button" aria-label="Folder menu">⋯</summary>
 	<div>
-		${button("Download as JSON", downloadFolder)}
-		${when(mayChange(), [button("Upload…", promptUpload), button("Restore…", promptRestore)])}
-		${when(mayChange() && route.folder, button("Delete folder…", deleteFolder, "bad"))}
+		${item("Download as JSON", actions => actions.downloadFolder())}
+		${when(mayWriteSomewhere(), copyItem(false))}
+		${when(mayChange(), [
+			copyItem(true),
+			item("Upload…", actions => actions.promptUpload()),
+			item("Restore…", actions => actions.promptRestore()),
+			when(route.folder, item("Delete folder…", actions => actions.deleteFolder(), "bad")),
+		])}
 	</div>
 </details>`;
 

@@ -1,12 +1,12 @@
 // The Leases screen. Lease IDs have 64 bits, so they are never converted to numbers.
 import { read, session, tolerate, write } from "./api.js";
 import { nameView, valueText } from "./bidi.js";
+import { STALE_PREVIEW } from "./commit.js";
 import { duration, excerpt, leaseHex, leaseText, number, plural } from "./format.js";
 import { canWrite, reload } from "./state.js";
-import { readPage, readUser } from "./store.js";
+import { loadGrants, mayWrite, readPage, readTimeToLive, readUser } from "./store.js";
 import { folderOf, range } from "./tree.js";
 import { button, code, curlButton, dialog, html, keyLink, limited, listView, notify, when } from "./ui.js";
-import { STALE_PREVIEW } from "./writes.js";
 
 export const isPolled = true;
 /** @type {LeasesData} */
@@ -18,10 +18,7 @@ const isLockKey = (key, lease, version = "2") =>
 	key.endsWith(`/${leaseHex(lease)}`) || version === "2" && /\/[\da-f]{12,16}$/.test(key);
 
 /** @type {ReadLease} */
-async function readLease({ ID }) {
-	const { TTL = 0, grantedTTL, keys = [] } = await read("/v3/lease/timetolive", { ID, keys: true });
-	return { ID, ttl: Number(TTL), granted: Number(grantedTTL), keys: keys.map(atob).sort() };
-}
+const readLease = ({ ID }) => readTimeToLive(ID, true);
 
 /** Returns the queue of a lock. The first key is the holder's. @param {Bytes} folder */
 async function readQueue(folder) {
@@ -50,6 +47,7 @@ export async function load() {
 	// Locks of /lock may have no lease. Their keys end with /0.
 	const page = await readPage("", { contains: "/0", values: "false" }).catch(tolerate(403));
 	const own = page ? null : await readOwnKeys();
+	await loadGrants("");
 	const unleased = own ?? page;
 	/** @type {LeaseList} */
 	const { leases: ids = [] } = await read("/v3/lease/leases", {}).catch(tolerate(403)) ?? own;
@@ -96,7 +94,7 @@ const leaseView = lease => html`<li>
 	<div>${lease.keys.slice(0, 5).map(key => html`<div>${keyLink(key)}</div>`)}${when(lease.keys[5], "…")}</div>
 	<label>${duration(lease.ttl)} of ${duration(lease.granted)}
 		<meter max=${lease.granted} value=${lease.ttl}></meter></label>
-	${when(canWrite(), button("Revoke", () => revoke(lease), "quiet bad"))}
+	${when(canWrite() && lease.keys.every(key => mayWrite(key)), button("Revoke", () => revoke(lease), "quiet bad"))}
 </li>`;
 
 function showMore() {

@@ -12,9 +12,10 @@ import * as keys from "./keys.js";
 import { jumpTo } from "./list.js";
 import { promptLogin } from "./login.js";
 import * as past from "./past.js";
-import { app, canWrite, here, link, navigate, parseUrl, route } from "./state.js";
+import { app, here, link, navigate, parseUrl, route } from "./state.js";
+import { mayWrite } from "./store.js";
 import { folderOf } from "./tree.js";
-import { find, render } from "./ui.js";
+import { find, importScript, render } from "./ui.js";
 
 const POLL_MS = 2000;
 const PAUSE_MS_MIN = 100;
@@ -30,10 +31,7 @@ let focusedRow = "";
 
 /** Replaces the placeholder of a screen with its module. @param {string} name */
 async function importScreen(name) {
-	screens.set(name, await import(`./${name}.js`).catch(() => {
-		// Browsers do not repeat a failed import.
-		throw new Error("Its script did not arrive. Reload the page.");
-	}));
+	screens.set(name, await importScript(name));
 	if (route.screen === name) enter();
 }
 
@@ -123,7 +121,7 @@ function shortcuts(target) {
 		"/": () => find("[type=search]")?.focus(),
 		"?": showHelp,
 		" ": screen === changes && !target.matches("button:not([data-row])") && changes.togglePause,
-		e: () => route.key && canWrite() && navigate(here({ mode: "edit" })),
+		e: () => route.key && mayWrite(route.key) && navigate(here({ mode: "edit" })),
 		h: () => route.key && navigate(here({ mode: "history" })),
 		t: past.promptMoment,
 	};

@@ -23,11 +23,12 @@ export async function readQuotas(folder) {
 		.filter(({ prefix }) => prefix.startsWith(folder) || folder.startsWith(prefix));
 }
 
-/** Parses a whole number, or a size with a binary unit. @param {string} text */
+/** Parses a whole number, or a size. As in the commands, MB is decimal and MiB is binary. @param {string} text */
 function parseLimit(text, isSize = false) {
-	const [, digits, unit = ""] = text.trim().match(/^(\d+|\d+\.\d+(?= *[KMGT]iB)) *(?:([KMGT]iB)|B)?$/) ?? [];
-	const value = Math.round(Number(digits) * 1024 ** UNITS.indexOf(unit));
-	if (Number.isSafeInteger(value) && (isSize || !text.includes("B"))) return value;
+	const [, digits, unit, prefix = "", binary] =
+		text.trim().toUpperCase().match(/^(\d+|\d+\.\d+(?= *[KMGT])) *((?:([KMGT])(I)?)?B)?$/) ?? [];
+	const value = Math.round(Number(digits) * (binary ? 1024 : 1000) ** ["", ..."KMGT"].indexOf(prefix));
+	if (Number.isSafeInteger(value) && (isSize || !unit)) return value;
 	throw new Error(`"${text}" is not ${isSize ? "a size such as 4096 or 500 MiB" : "a whole number"}.`);
 }
 

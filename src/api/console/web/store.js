@@ -1,8 +1,8 @@
 // Reads of keys, folders and permissions. Revision 0 is the current revision.
-import { read, readLines, tolerate, writable } from "./api.js";
+import { read, readLines, session, tolerate, writable } from "./api.js";
 import { kindOf, toBytes, toQuery, toUrl } from "./format.js";
 import { canWrite } from "./state.js";
-import { childOf, fitsPath, prefixEnd, range } from "./tree.js";
+import { childOf, covers, fitsPath, prefixEnd, range } from "./tree.js";
 
 export const PAGE_NAMES = 1000;
 /** One transaction can change any number of keys, so a read of times ends after this many events. */
@@ -31,8 +31,22 @@ export async function readDecoded(key, revision = 0, secrets = false) {
 	return { ...entry, ...decoded?.kind ? { object: decoded } : { encrypted: decoded?.encrypted } };
 }
 
-/** Returns true if the user may write a key or a whole folder. It must have been read. @param {Bytes} key */
-export const mayWrite = (key, isFolder = false) => canWrite() && writable.get(keyUrl(key, {}, isFolder));
+/** The user's permissions to write, as far as `loadGrants` needs them. @type {Grant[]} */
+let grants = [];
+
+/** Lets `mayWrite` decide about missing and unread keys. The folder must have been read. @param {Bytes} folder */
+export async function loadGrants(folder) {
+	if (!canWrite()) return;
+	grants = writable.get(keyUrl(folder, {}, true))
+		? [{ type: "WRITE", start: folder, end: prefixEnd(folder) }]
+		: (await readUser(session.user)).grants.filter(({ type }) => type !== "READ");
+}
+
+/** Returns true if the user may write a key or a whole folder. A folder must have been read. @param {Bytes} key */
+export const mayWrite = (key, isFolder = false) =>
+	canWrite() && (writable.get(keyUrl(key, {}, isFolder)) ?? (!isFolder && grants.some(grant => covers(grant, key))));
+
+export const mayWriteSomewhere = () => canWrite() && grants.length > 0;
 
 /** Returns the current size of a folder and of its largest children. @type {ReadUsage} */
 export async function readUsage(folder, limit) {
@@ -61,16 +75,11 @@ export async function readPage(folder, query) {
 	return { ...page, keys: page.keys.map(toEntry) };
 }
 
-/** Reads a whole folder at one revision, unless it is too large. @param {Bytes} folder */
-export async function readFolder(folder, revision = 0) {
-	const entries = [];
-	for (let pages = 0, token = ""; pages < 30; pages++) {
-		const { keys, next } = await readPage(folder, { revision, continue: token });
-		entries.push(...keys);
-		if (!next) return entries;
-		token = next.split("continue=")[1];
-	}
-	throw new Error("The folder exceeds 30,000 keys or 30 MiB. Select a subfolder.");
+/** Returns the remaining and the granted seconds of a lease. `ttl` is negative if it has ended. @param {string} ID */
+export async function readTimeToLive(ID, withKeys = false) {
+	/** @type {TimeToLive} */
+	const { TTL = 0, grantedTTL, keys = [] } = await read("/v3/lease/timetolive", { ID, keys: withKeys });
+	return { ID, ttl: Number(TTL), granted: Number(grantedTTL), keys: keys.map(atob).sort() };
 }
 
 /** @type {ReadRanges} */

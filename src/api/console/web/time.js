@@ -12,7 +12,8 @@ export function localTime(time = "") {
 export function parseTime(text, now = new Date()) {
 	if (/^-\d.*[a-z]$/.test(text)) return text;
 	const [, day = localTime(now.toJSON()).slice(0, 10), minute, second = ":00", fraction = "", zone] =
-		text.toUpperCase().match(/^(?:(\d{4}-\d\d-\d\d)[T ])?(\d\d:\d\d)(?:(:\d\d)(\.\d+)?)? ?(Z|[+-]\d\d:\d\d)?$/) ?? [];
+		text.toUpperCase().replace(/(^|[T ])(\d:)/, "$10$2")
+			.match(/^(?:(\d{4}-\d\d-\d\d)[T ])?(\d\d:\d\d)(?:(:\d\d)(\.\d+)?)? ?(Z|[+-]\d\d:\d\d)?$/) ?? [];
 	if (!minute || zone && !text.startsWith(day)) {
 		throw new Error(`"${text}" is neither a revision nor a time such as 2026-12-25 09:30 or -10m.`);
 	}

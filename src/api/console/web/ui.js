@@ -1,6 +1,6 @@
 // Dialogs, notices and other elements that several screens use.
 import { html, render } from "./vendor/lit-html.js";
-import { commands, session } from "./api.js";
+import { commands, curlLogin, session } from "./api.js";
 import { markedText, nameView, titleText, valueText, withNames } from "./bidi.js";
 import { collapse, diff, mark } from "./diff.js";
 import { label, number, toBytes } from "./format.js";
@@ -42,6 +42,16 @@ export const button = (text, action, kind = "") =>
 export const field = (text, name, type = "text", value = "") =>
 	html`<label><span>${withNames(text)}</span>
 		<input name=${name} type=${type} value=${value} required autocapitalize="off"></label>`;
+
+/** The member checks the TTL. The field is optional if `placeholder` says what an empty one means. @type {TtlField} */
+export const ttlField = (text, value = "", placeholder = "") => html`<label>${text}, such as 30s or 1h30m
+	<input name="ttl" value=${value} placeholder=${placeholder} ?required=${!placeholder} autocapitalize="off"></label>`;
+
+/** Imports a module that does not load at the start. @param {string} name */
+export const importScript = name => import(`./${name}.js`).catch(() => {
+	// Browsers do not repeat a failed import.
+	throw new Error("Its script did not arrive. Reload the page.");
+});
 
 /** Shows a modal form until it is canceled or `submit` succeeds. @param {Dialog} options */
 export function dialog({ title, body, confirm, submit, kind = "primary", cancel = "Cancel", other }) {
@@ -156,9 +166,12 @@ export function breadcrumbs() {
 	return html`<h1 class="path">${links}</h1>`;
 }
 
+const tokenView = () => when(session.token,
+	html`<p>$TOKEN is the token of a login. To set it, run this first, with your password:</p>${code(curlLogin())}`);
+
 /** `list` returns the commands. By default, they repeat the reads of the view. @param {() => string[]} list */
-export const curlButton = (list = () => [...commands.values()]) =>
-	button("As curl", () => dialog({ title: "This view as curl commands", body: list().map(code) }), "quiet");
+export const curlButton = (list = () => [...commands.values()]) => button("As curl",
+	() => dialog({ title: "This view as curl commands", body: [list().map(code), tokenView()] }), "quiet");
 
 /** @type {Download} */
 export function download(name, data) {

@@ -143,13 +143,19 @@ function storeView({ used_bytes, quota_bytes, full_in_seconds: seconds, growing_
 	const growth = prefixes.find(group => group.prefix === prefix)?.growth_bytes_per_second;
 	const fastest = prefix !== null && html`<a href=${link({ screen: "usage", folder: toBytes(prefix) })}
 		>${groupName(prefix)}</a> grows fastest${growth ? `, by ${rate(growth)}` : ""}.`;
+	// The member names no prefix once the growth has paused, although its rates still cover the last minute.
+	const [grown] = prefixes.filter(group => group.growth_bytes_per_second > 0)
+		.sort((a, b) => b.growth_bytes_per_second - a.growth_bytes_per_second);
+	const steady = grown
+		? html`${groupName(grown.prefix)} has grown in the last minute, but the store is not growing now.`
+		: "The member has measured no lasting growth. History that a compaction removes does not count.";
 	return html`<ul class="tiles">
 		<li class="card tile"><h2>The store uses ${size(used_bytes)}</h2>${quota_bytes
 			? html`<label>of ${size(quota_bytes)}<meter max=${quota_bytes} value=${used_bytes}></meter></label>`
 			: html`<p>It has no storage quota.</p>`}</li>
 		<li class="card tile ${when(seconds !== null && seconds < WARNING_SECONDS, "delete")}">
 			<h2>${seconds === null ? "Not filling up" : `Full${when(seconds, ` in ${duration(seconds)} at this rate`)}`}</h2>
-			<p>${fastest || "No prefix has grown in the last minute, apart from history that a compaction removes."}</p>
+			<p>${fastest || steady}</p>
 		</li>
 	</ul>`;
 }

@@ -2,10 +2,12 @@
 import { logIn, read, session, tolerate, write } from "./api.js";
 import { withNames } from "./bidi.js";
 import { toBytes } from "./format.js";
-import { canWrite, navigate, redraw } from "./state.js";
+import { base, canWrite, navigate, redraw } from "./state.js";
 import { readGrants, readUser } from "./store.js";
 import { covers } from "./tree.js";
-import { button, curlButton, dialog, field, grantView, html, listView, notify, when } from "./ui.js";
+import { button, code, curlButton, dialog, field, grantView, html, listView, notify, when } from "./ui.js";
+
+const ADD_USER = ["role add app", "role grant app readwrite app/", "user add alice", "user grant alice app"];
 
 export const isPolled = true;
 /** @type {UsersData} */
@@ -81,4 +83,8 @@ export const view = () => data && html`<div class="page">
 	<ul class="card table" data-empty="No users.">${data.users.map(rowView)}</ul>
 	<h2>Roles</h2>
 	<ul class="card table" data-empty="No roles.">${data.roles.map(rowView)}</ul>
+	<h2>Add a user</h2>
+	<p>These commands add the user alice, who may read and write app/.
+		${when(data.enabled, "They need the role root, so add --user root to each.")}</p>
+	${code(ADD_USER.map(words => `revgate ${words} --endpoint ${location.origin}${base}`).join("\n"))}
 </div>`;
