@@ -8,8 +8,6 @@
 use hyper::StatusCode;
 use thiserror::Error;
 
-use super::memory::{COPY_BYTES_MAX, COPY_KEYS_MAX};
-
 /// Defines [`Code`]. Each row contains the variant, gRPC's number and name, and the HTTP status.
 macro_rules! codes {
     ($($code:ident = $number:literal, $name:literal, $http_status:literal;)*) => {
@@ -109,17 +107,19 @@ pub(crate) enum ApiError {
     /// The sum of an addition to this key is too large.
     #[error("The value of '{0}' would exceed 64 bits.")]
     Overflow(String),
-    #[error("There is nothing to copy or move at '{0}'. Nothing was written.")]
+    /// The text has the quoted name, and its revision if that is not the current one.
+    #[error("There is nothing to copy or move at {0}. Nothing was written.")]
     SourceMissing(String),
-    #[error("'{0}' has a lease. Say whether its copy must keep or drop that lease. Nothing was written.")]
+    #[error("'{0}' has a lease. Set 'leases' to keep or to drop it in the copy. Nothing was written.")]
     SourceLeased(String),
-    #[error("The destination '{0}' exists. Replace it, or choose another name. Nothing was written.")]
+    #[error(
+        "The lease of '{0}' has ended. Set 'leases' to drop_ended, or put the key into 'except'. Nothing was written."
+    )]
+    SourceLeaseEnded(String),
+    #[error("The destination '{0}' exists. Set 'replace', or choose another name. Nothing was written.")]
     DestinationExists(String),
     /// The sources or the destinations of a txn have this size.
-    #[error(
-        "The copy or move covers {keys} keys and {bytes} bytes, but one revision can have {COPY_KEYS_MAX} keys and \
-         {COPY_BYTES_MAX} bytes. Take its subfolders one by one. Nothing was written."
-    )]
+    #[error("The copy or move covers {keys} keys and {bytes} bytes")]
     CopyTooLarge { keys: u64, bytes: u64 },
     #[error(
         "The copy or move changes {keys} keys and {bytes} bytes, but the memory of this member holds about {keys_max} \
@@ -449,6 +449,7 @@ impl ApiError {
             | ApiError::LeaseTtlTooLarge => Code::OutOfRange,
             ApiError::LeaseNotFound
             | ApiError::SourceMissing(_)
+            | ApiError::SourceLeaseEnded(_)
             | ApiError::NoSuchPath(_)
             | ApiError::MemberNotFound
             | ApiError::NoElectionLeader

@@ -234,8 +234,9 @@ impl Member {
         let response = self.send(path, request);
         let context = format!("{user} on {}: {path} {request}", self.name);
         assert_eq!(call["status"], response.status, "{context}: {}", response.text());
-        let [found, expected] =
+        let [mut found, expected] =
             [response.json(), call["response"].clone()].map(|body| stable(path, body, with_revision));
+        remove_gained_stamp(&mut found, &expected);
         assert_same_fields(&found, &expected, &context);
     }
 
@@ -296,6 +297,15 @@ fn stable(path: &str, mut response: Value, with_revision: bool) -> Value {
         }
     }
     response
+}
+
+/// Removes the time and the author of a version from before the compacted revision, for which 1.x shows neither.
+fn remove_gained_stamp(found: &mut Value, recorded: &Value) {
+    let is_compacted = |version: &&mut Value| version["revision"].as_i64() < recorded["compact_revision"].as_i64();
+    let oldest = found.get_mut("history").and_then(Value::as_array_mut).and_then(|versions| versions.last_mut());
+    if let Some(Value::Object(fields)) = oldest.filter(is_compacted) {
+        fields.retain(|name, _| !matches!(name.as_str(), "time" | "user"));
+    }
 }
 
 /// Compares two responses field by field, so that a failure names the field.

@@ -253,6 +253,44 @@ pub(crate) mod tests {
             ),
             (ApiError::NotANumber("a".into()), 3, 400, "The value of 'a' is not a whole number."),
             (ApiError::Overflow("a".into()), 3, 400, "The value of 'a' would exceed 64 bits."),
+            (
+                ApiError::SourceMissing("'a'".into()),
+                5,
+                404,
+                "There is nothing to copy or move at 'a'. Nothing was written.",
+            ),
+            (
+                ApiError::SourceLeased("a".into()),
+                3,
+                400,
+                "'a' has a lease. Set 'leases' to keep or to drop it in the copy. Nothing was written.",
+            ),
+            (
+                ApiError::SourceLeaseEnded("a".into()),
+                5,
+                404,
+                "The lease of 'a' has ended. Set 'leases' to drop_ended, or put the key into 'except'. Nothing was written.",
+            ),
+            (
+                ApiError::DestinationExists("a".into()),
+                9,
+                400,
+                "The destination 'a' exists. Set 'replace', or choose another name. Nothing was written.",
+            ),
+            (ApiError::CopyTooLarge { keys: 1, bytes: 2 }, 3, 400, "The copy or move covers 1 keys and 2 bytes"),
+            (
+                ApiError::CopyExceedsMemory { keys: 3, bytes: 4, keys_max: 2 },
+                3,
+                400,
+                "The copy or move changes 3 keys and 4 bytes, but the memory of this member holds about 2 such changes. \
+                 Take its subfolders one by one, or raise the memory limit. Nothing was written.",
+            ),
+            (
+                ApiError::CopyOutgrown,
+                8,
+                429,
+                "Other clients kept changing the folders of the copy or move. Send it again. Nothing was written.",
+            ),
             (ApiError::Replaced, 3, 400, "A later request with the same claim has replaced this one."),
             (
                 ApiError::NotServed("x".into()),

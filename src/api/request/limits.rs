@@ -11,7 +11,10 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     api::listen::budget::Memory,
-    base::{error::ApiError, memory::SMALL_HTTP2_BYTES_MAX},
+    base::{
+        error::ApiError,
+        memory::{COPY_BYTES_MAX, COPY_KEYS_MAX, SMALL_HTTP2_BYTES_MAX},
+    },
     store::apply::validate::TXN_DEPTH_MAX,
 };
 
@@ -57,7 +60,7 @@ impl Limits {
         Limits { request_bytes_max, txn_ops_max, message_bytes_max, text_bytes_max, items_max }
     }
 
-    /// Returns the limit and the flag behind an error whose text, which is etcd's, names neither.
+    /// Returns the limit and the flag behind an error whose text names neither.
     pub(crate) fn advice(&self, error: &ApiError) -> Option<String> {
         match error {
             ApiError::MessageTooLarge { max, .. } if *max < self.message_bytes_max as u64 => None,
@@ -69,6 +72,9 @@ impl Limits {
                 "a txn may have {} conditions or operations, with all nested ones (--max-txn-ops), and {TXN_DEPTH_MAX} levels: \
                  split it, or raise the limit",
                 self.txn_ops_max
+            )),
+            ApiError::CopyTooLarge { .. } => Some(format!(
+                "one revision may have {COPY_KEYS_MAX} keys and {COPY_BYTES_MAX} bytes, so take the subfolders one by one"
             )),
             ApiError::LeaseTtlTooLarge => Some("a TTL may have 9000000000 seconds: use a shorter one, or none".into()),
             _ => None,

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::harness::{Member, MemberOptions};
+use super::harness::{Member, MemberOptions, REQUEST_BYTES_MAX};
 use crate::{
     base::{
         error::ApiError,
@@ -94,9 +94,21 @@ async fn copies_up_to_the_limit_and_names_the_size_above_it() {
     ] {
         let (status, problem) = run(&member, steps).await;
         assert_eq!((status, &problem["keys"], &problem["bytes"]), (413, &json!(keys), &json!(bytes)), "{problem}");
+        assert!(problem["detail"].as_str().unwrap().contains(&format!("may have {COPY_KEYS_MAX} keys")), "{problem}");
     }
     assert_eq!(member.store().revision(), revision);
     assert_eq!(run(&member, json!([{"copy": "a/", "to": "c/", "revision": small}])).await.0, 200);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_longer_name_cannot_make_a_key_larger_than_a_request() {
+    let member = Member::start().await;
+    fill(&member, ["a/x".into()], &"v".repeat(REQUEST_BYTES_MAX / 2)).await;
+    let move_to = |name_bytes| json!([{"move": "a/", "to": format!("{}/", "n".repeat(name_bytes))}]);
+    let (status, problem) = run(&member, move_to(REQUEST_BYTES_MAX / 2)).await;
+    assert!(status == 413 && problem["detail"].as_str().unwrap().contains("shorter name"), "{problem}");
+    assert_eq!(run(&member, move_to(REQUEST_BYTES_MAX / 2 - 2)).await.0, 200);
     member.stop().await;
 }
 

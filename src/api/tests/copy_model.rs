@@ -39,7 +39,7 @@ struct Copy {
     replace: bool,
     revision: Option<usize>,
     leases: Option<&'static str>,
-    except: Option<&'static str>,
+    except: Option<Vec<&'static str>>,
 }
 
 struct Model {
@@ -88,7 +88,7 @@ impl Copy {
             ("replace", json!(self.replace)),
             ("revision", json!(self.revision)),
             ("leases", json!(self.leases)),
-            ("except", json!(self.except.map(|name| [name]))),
+            ("except", json!(self.except)),
         ];
         fields.into_iter().filter(|(_, value)| !value.is_null()).collect()
     }
@@ -157,7 +157,7 @@ impl Model {
         refusals.extend(source.is_empty().then_some(404));
         refusals.extend((!existing.is_empty() && !copy.replace).then_some(412));
         for entries in [&mut source, &mut existing] {
-            entries.retain(|name, _| Some(&**name) != copy.except);
+            entries.retain(|name, _| !copy.except.iter().flatten().any(|excepted| covers(excepted, name)));
         }
         let (mut created, mut updated) = (0, 0);
         for (name, Entry { value, lease, .. }) in source {
@@ -245,7 +245,8 @@ impl Run {
         let source = self.name(is_folder);
         let to = if revision.is_some() && self.random.bool() { source.clone() } else { self.name(is_folder) };
         let leases = self.random.choice([None, Some("keep"), Some("drop"), Some("drop_ended")]).unwrap();
-        let except = self.random.choice(NAMES).filter(|_| is_folder && !is_move && self.random.bool());
+        let except = self.random.choose_multiple(NAMES.into_iter().chain(["s/", "s/a", "s"]), 2);
+        let except = (is_folder && !is_move && self.random.bool()).then_some(except);
         let replace = self.random.u8(..5) > 0;
         Copy { source, to, is_move, replace, revision, leases: leases.filter(|_| !is_move), except }
     }

@@ -43,9 +43,11 @@ async fn refuses_large_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stops_decoding_a_txn_with_too_many_operations() {
     let member = Member::start().await;
-    for (path, list) in [("/v3/kv/txn", "success"), ("/kv", "do")] {
-        let response = member.post(path, &format!(r#"{{"{list}":[{}1]}}"#, "{},".repeat(2_000))).await;
-        assert!(response.status == 400 && response.body.contains("operations"), "{}", response.body);
+    for (path, list, last, expected) in
+        [("/v3/kv/txn", "success", "1", "operations"), ("/kv", "do", r#"{"put":1}"#, "10001 steps")]
+    {
+        let response = member.post(path, &format!(r#"{{"{list}":[{}{last}]}}"#, "{},".repeat(10_000))).await;
+        assert!(response.status == 400 && response.body.contains(expected), "{}", response.body);
     }
     member.stop().await;
 }

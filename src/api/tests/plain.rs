@@ -376,7 +376,7 @@ async fn executes_transactions() {
         ),
         (r#"{"do":[{"put":"","key64":"/w==","value64":"/w=="}]}"#, 200, r#""results":[{}]"#.into()),
         (r#"{"do":[{"put":"a","valeu":"x"}]}"#, 400, "unknown field `valeu`".into()),
-        (r#"{"do":[{"put":"a","delete":"a"}]}"#, 400, "one of put, add, delete and get".into()),
+        (r#"{"do":[{"put":"a","delete":"a"}]}"#, 400, "one of put, add, delete, get, copy and move".into()),
         (r#"{"do":[{"put":"a","value":""},{"put":"a","value":""}]}"#, 400, "duplicate key".into()),
         (r#"{"if":[{"key":"a"}],"do":[]}"#, 400, "one of revision, exists, value".into()),
         ("x", 400, "not a transaction".into()),

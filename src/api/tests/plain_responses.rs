@@ -168,8 +168,7 @@ async fn errors_name_their_limits() {
     for (method, path, body, expected) in [
         ("PUT", "/kv/k", "x".repeat(REQUEST_BYTES_MAX + 1), &bytes[..]),
         ("PUT", "/kv/k", "x".repeat(1 << 20), &bytes),
-        ("POST", "/kv", steps(129), "128 conditions or operations"),
-        ("POST", "/kv", steps(2_000), "--max-txn-ops"),
+        ("POST", "/kv", steps(10_001), "10001 steps, but may have 10000"),
         ("DELETE", "/kv/k?recursive", String::new(), "ends with a slash"),
         ("DELETE", "/kv/k?force", String::new(), "has no parameters"),
     ] {

@@ -2,6 +2,8 @@
 
 use std::{iter::Sum, ops::Add};
 
+use bytes::Bytes;
+
 use super::{
     etcdserverpb::{Compare, TxnRequest, compare::TargetUnion, request_op},
     revgatepb::{CopyRequest, CopySize, command::Request},
@@ -53,8 +55,21 @@ impl Compare {
 impl CopyRequest {
     /// Returns true if the step leaves a key alone. `name` is relative to the folder.
     pub(crate) fn is_excepted(&self, name: &[u8]) -> bool {
-        self.except.binary_search_by(|excepted| excepted[..].cmp(name)).is_ok()
+        let up_to_name = &self.except[..self.except.partition_point(|excepted| excepted[..] <= *name)];
+        up_to_name.last().is_some_and(|excepted| covers(excepted, name))
     }
+
+    /// Sets `except` in the form that [`CopyRequest::is_excepted`] needs.
+    pub(crate) fn set_except(&mut self, mut names: Vec<Bytes>) {
+        names.sort_unstable();
+        names.dedup_by(|name, earlier| covers(earlier, name));
+        self.except = names;
+    }
+}
+
+/// Returns true if a key or a folder contains a name.
+fn covers(outer: &[u8], name: &[u8]) -> bool {
+    if outer.ends_with(b"/") { name.starts_with(outer) } else { name == outer }
 }
 
 impl CopySize {

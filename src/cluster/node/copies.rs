@@ -40,6 +40,7 @@ impl Core {
         drop(request);
         for (margin_keys, margin_bytes) in MARGINS {
             let (mut txn, size) = self.measure(txn.clone()).await?;
+            self.check_longer_names(&txn, &size)?;
             self.check_copy_memory(&size)?;
             let margin = CopySize {
                 put_keys: margin_keys,
@@ -76,6 +77,18 @@ impl Core {
         is_small && !store.is_file_cold()
     }
 
+    /// Fails if a longer name makes a key too large for a put. Repeated moves could otherwise grow it without a limit.
+    fn check_longer_names(&self, txn: &TxnRequest, size: &CopySize) -> Result<(), ApiError> {
+        let (bytes, bytes_max) = (size.largest_put_bytes, self.settings.request_bytes_max as u64);
+        if bytes <= bytes_max || txn.copies().all(|copy| copy.destination.len() <= copy.source.len()) {
+            return Ok(());
+        }
+        Err(ApiError::LimitExceeded(format!(
+            "under its new name, a key and its value have {bytes} bytes, but may have {bytes_max} \
+             (--max-request-bytes): choose a shorter name"
+        )))
+    }
+
     /// Fails if the changes would exhaust the memory, because they would do so again at every start.
     fn check_copy_memory(&self, size: &CopySize) -> Result<(), ApiError> {
         let needed_bytes = size.memory_bytes();
@@ -83,7 +96,8 @@ impl Core {
         if size.is_small() || needed_bytes <= free_bytes {
             return Ok(());
         }
-        let (keys, bytes) = (size.changed_keys(), size.put_bytes() + size.deleted_name_bytes);
+        // A move puts and deletes each of its keys.
+        let (keys, bytes) = (size.put_keys.max(size.deleted_keys), size.put_bytes().max(size.deleted_name_bytes));
         Err(ApiError::CopyExceedsMemory { keys, bytes, keys_max: keys * free_bytes / needed_bytes })
     }
 }

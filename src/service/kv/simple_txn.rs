@@ -106,8 +106,7 @@ pub(crate) enum ResultForm {
 /// Refuses `null` in a field that limits a write. jq writes `null` for a value that is missing.
 fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     let value = Option::deserialize(deserializer)?;
-    let refusal = "except, a revision, a condition, a lease or a TTL is null: set it, or omit the field";
-    value.map(Some).ok_or_else(|| D::Error::custom(refusal))
+    value.map(Some).ok_or_else(|| D::Error::custom("a field that limits the write is null: set it, or omit the field"))
 }
 
 /// Returns the number of conditions, steps and names in `except`. Fails if there are more than `items_max` of one kind.

@@ -194,6 +194,28 @@ fn a_hold_outlasts_a_restart_and_ends_with_a_command_that_says_so() {
 
 #[test]
 #[ignore = "needs a released program: .ci/run upgrade"]
+fn copies_and_long_transactions_wait_for_the_end_of_the_hold() {
+    let mut cluster = Cluster::start_released(1);
+    let revision = cluster.put(0, "a/x", "1");
+    let transactions = [
+        json!({"do": [{"copy": "a/", "to": "b/"}]}),
+        json!({"if": [{"key": "a/", "unchanged_since": revision}], "do": [{"put": "c", "value": ""}]}),
+        json!({"do": vec![json!({"delete": "c"}); 129]}),
+    ];
+    let statuses = |cluster: &Cluster| {
+        transactions.each_ref().map(|txn| cluster.client(0).post("/kv", txn.to_string()).unwrap().status)
+    };
+    cluster.switch(0, false);
+    assert_eq!(statuses(&cluster), [400; 3]);
+    cluster.switch(0, true);
+    assert_eq!(cluster.put(0, "after the rollback", ""), revision + 1);
+    cluster.switch(0, false);
+    assert_eq!(cluster.command(&["upgrade", "finish"]).0, 0);
+    assert_eq!(statuses(&cluster), [200; 3]);
+}
+
+#[test]
+#[ignore = "needs a released program: .ci/run upgrade"]
 fn an_upgraded_store_is_refused_by_its_feature_level_even_after_a_kill() {
     let mut cluster = Cluster::start(1, &["--backend-batch-interval=60s"]);
     let value = "compressible".repeat(1_000);

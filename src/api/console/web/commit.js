@@ -60,7 +60,9 @@ function folderStep(folder, all, chosen, source) {
 		.map(({ key }) => toText(key.slice(folder.length)));
 	if (!all.some(step => step.to)) return except.length ? null : { delete: "", key64: btoa(folder) };
 	const needsPut = all.some(step => chosen.has(step) && (step.ttl || step.hasOtherLease));
-	if (needsPut || except.includes(null) || except.length > STEPS_MAX) return null;
+	// In `except`, a name that ends with a slash would stand for a whole subfolder.
+	const canExcept = except.every(name => name !== null && !name.endsWith("/"));
+	if (needsPut || !canExcept || except.length > STEPS_MAX) return null;
 	return { ...copyStep(folder, folder, source), except };
 }
 

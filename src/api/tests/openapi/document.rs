@@ -197,6 +197,8 @@ fn responses(
 pub(super) fn reaches_json_clients(error: &ApiError) -> bool {
     use ApiError::*;
     !matches!(error, IdempotencyMismatch | IdempotencyTableFull | RequestExpired)
+        && !matches!(error, SourceMissing(_) | SourceLeased(_) | SourceLeaseEnded(_) | DestinationExists(_))
+        && !matches!(error, CopyTooLarge { .. } | CopyExceedsMemory { .. } | CopyOutgrown)
         && !matches!(error, UnknownService | Forbidden(_) | NotANumber(_) | Overflow(_) | Replaced | MemberRemoved)
 }
 

@@ -177,10 +177,10 @@ fn interpret(head: &Parts, body: Bytes) -> Attempt {
     };
     let setback = match (status, code.as_str()) {
         (412, "changed") => return Attempt::Settled(Ok(Reply::Unmet(failed))),
-        (409, "not_a_number") | (_, "idempotency_mismatch") => return Attempt::Settled(Err(error)),
-        _ if error.is(&ApiError::LeaseNotFound) || head.headers.contains_key("idempotent-replayed") => {
+        (404, "not_found") | (409, "not_a_number" | "has_lease") | (412, "exists") | (_, "idempotency_mismatch") => {
             return Attempt::Settled(Err(error));
         }
+        _ if head.headers.contains_key("idempotent-replayed") => return Attempt::Settled(Err(error)),
         (_, "idempotency_unsupported") => Setback::Unsupported(Route::Kv),
         (400, _) if error.names_idempotency() => Setback::Unsupported(Route::Kv),
         (503, "unavailable") => Setback::Busy(retry_after(&head.headers)),

@@ -14,9 +14,9 @@ use super::{
     step::Step,
 };
 use crate::{
-    base::{error::ApiError, input::format_bytes},
+    base::input::format_bytes,
     cli::{
-        client::{Client, CommandError, steps::V3_STEPS_MAX},
+        client::{Client, ClientError, CommandError, steps::V3_STEPS_MAX},
         keys::{del::confirm, target::Target, text::shown},
         output::{warn, write_error},
     },
@@ -148,7 +148,8 @@ impl DialogFlags {
                 let problem = format!("nothing was written, because keys have changed since the preview{names}");
                 (CommandError::No, problem, Some(advice))
             }
-            Err(Setback::Failed(CommandError::Client(error))) if error.is(&ApiError::LeaseNotFound) => {
+            // The conditions hold, so the source exists.
+            Err(Setback::Failed(CommandError::Client(ClientError::Refused { status: 404, .. }))) => {
                 let problem = "nothing was written, because a lease has ended since the preview".to_owned();
                 (CommandError::No, problem, Some(format!("To see the new plan, {again}")))
             }

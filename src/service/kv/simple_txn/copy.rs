@@ -45,8 +45,6 @@ impl Step {
         if self.except.is_some() && !source.ends_with(b"/") {
             return Err(format!("{} is no folder, so its copy cannot have except", quoted(&source)));
         }
-        let mut except = Vec::from_iter(self.except.into_iter().flatten().map(Bytes::from));
-        except.sort_unstable();
         let leases = match self.leases {
             None if is_move => copy_request::Leases::Keep,
             None => copy_request::Leases::Refuse,
@@ -55,7 +53,9 @@ impl Step {
             Some(Leases::DropEnded) => copy_request::Leases::DropEnded,
         };
         let (replace, leases) = (self.replace.unwrap_or(false), leases.into());
-        Ok(CopyRequest { source, destination, revision, replace, is_move, leases, except, allowance: None })
+        let mut copy = CopyRequest { source, destination, revision, replace, is_move, leases, ..Default::default() };
+        copy.set_except(self.except.into_iter().flatten().map(Bytes::from).collect());
+        Ok(copy)
     }
 }
 

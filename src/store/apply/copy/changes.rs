@@ -60,7 +60,8 @@ impl Comparison<'_> {
         let mut source = Pairs::open(store, &copy.source, source_revision)?;
         let mut destination = Pairs::open(store, &copy.destination, self.revision)?;
         if source.next_name().is_none() {
-            return Err(ApiError::SourceMissing(shown_name(&copy.source)).into());
+            let when = if copy.revision == 0 { String::new() } else { format!(" in revision {}", copy.revision) };
+            return Err(ApiError::SourceMissing(format!("'{}'{when}", shown_name(&copy.source))).into());
         }
         if !copy.replace && destination.next_name().is_some() {
             return Err(ApiError::DestinationExists(shown_name(&copy.destination)).into());
@@ -99,7 +100,7 @@ impl Comparison<'_> {
             _ if original.lease == 0 => Ok(0),
             Leases::Refuse => Err(ApiError::SourceLeased(shown_name(&original.key))),
             Leases::Keep | Leases::DropEnded if self.state.lessor.contains(original.lease) => Ok(original.lease),
-            Leases::Keep => Err(ApiError::LeaseNotFound),
+            Leases::Keep => Err(ApiError::SourceLeaseEnded(shown_name(&original.key))),
             Leases::Drop | Leases::DropEnded => Ok(0),
         }
     }
