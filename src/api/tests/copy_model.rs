@@ -285,7 +285,8 @@ impl Run {
             0 if let revision = self.recent_revision()
                 && revision > self.model.compacted =>
             {
-                self.must("POST /v3/kv/compaction", json!({"revision": revision, "physical": round % 2 == 0})).await;
+                let physical = self.random.bool();
+                self.must("POST /v3/kv/compaction", json!({"revision": revision, "physical": physical})).await;
                 self.model.compacted = revision;
             }
             1 if lease != 0 => {

@@ -221,7 +221,7 @@ impl Index {
         range: &KeyRange,
         after: Option<&[u8]>,
         since: i64,
-        visit: &mut dyn FnMut(&[u8], &[KeyState]) -> ControlFlow<()>,
+        mut visit: impl FnMut(&[u8], &[KeyState]) -> ControlFlow<()>,
     ) -> ResumeKey {
         if range.is_empty() {
             return None;

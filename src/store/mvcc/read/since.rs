@@ -28,7 +28,7 @@ impl Store {
             // A compaction removes the evidence of a delete. Revision 1 is the empty store.
             revisions.readable(since.max(1))?;
             let mut checked = 0;
-            after = revisions.index.visit_changed(range, after.as_deref(), since, &mut |key, states| {
+            after = revisions.index.visit_changed(range, after.as_deref(), since, |key, states| {
                 let last = states[..states.partition_point(|state| state.revision().main <= until)].last();
                 if let Some(state) = last.filter(|state| state.revision().main > since) {
                     let KeyMeta { create_revision, mod_revision, version } = state.meta();
