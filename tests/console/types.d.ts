@@ -174,11 +174,11 @@ interface Plan {
   /** True after the store has refused the steps and conditions for folders. */
   isPlain?: boolean;
 }
-/** `shown` lists the steps to offer, by default all of the plan. */
-type Proposal = { verb: string; subject: string; plan: Plan; undo: Undo; shown?: Step[]; warning?: unknown };
+/** `shown` lists the steps to offer, by default all of the plan. `finish` reports the completed write. */
+type Proposal = { verb: string; subject: string; plan: Plan; undo: Undo; shown?: Step[]; warning?: unknown; finish?: Notify };
 type Copied = { name: Bytes; isFolder: boolean; isMove: boolean };
-/** The first keys that a revision has changed, and the common folder for each type of event. */
-type Extent = { revision: number; keys: Set<Bytes>; hasMore?: boolean; folders: Record<string, Bytes> };
+/** The changes of a revision in `root`, which is "" if the user may read the whole store. */
+type Extent = { root: Bytes; revision: number; events: (PlainEntry & { type: string })[] };
 /** Revisions of the written keys, with 0 for a deleted key. */
 type Written = Map<Bytes, number>;
 /** Offers to restore the written keys to an earlier revision. */
@@ -202,7 +202,6 @@ interface Change {
   sides: string[];
   arrivedAt: number;
   stamp?: Stamp;
-  extent: Extent;
   /** Number of keys of a mass delete. */
   count?: number;
   /** True if `count` may be too low. */
@@ -259,8 +258,6 @@ interface Feed {
   heldUntil: number;
   /** Number of changes that have arrived since the rows were last updated. */
   heldBack: number;
-  /** Extent of the latest revision. */
-  extent?: Extent;
   /** Deletions of the latest revision that has any. */
   deletes?: Change & { first: Bytes; count: number };
   /** True if older changes may have been dropped. */
@@ -276,8 +273,7 @@ type PlainEntry = Omit<Entry, "key" | "value"> & { key?: string; key64?: string;
 type Page = { revision: number; count: number; keys: PlainEntry[]; folders?: string[]; folders64?: string[]; next?: string };
 type KeyValue = { key: string; value?: string; create_revision?: string; mod_revision: string; version?: string; lease?: string };
 type RangeResponse = { kvs?: KeyValue[]; count?: string; more?: boolean };
-/** Changes adds `extent`. */
-type WatchEvent = { type?: string; kv: KeyValue; prev_kv?: KeyValue; extent: Extent };
+type WatchEvent = { type?: string; kv: KeyValue; prev_kv?: KeyValue };
 type TimeToLive = { TTL?: string | number; grantedTTL?: string; keys?: string[] };
 type TxnResult = { revision: number; results: { deleted: number }[] };
 type LeaseList = { leases?: { ID: string }[] };
@@ -398,9 +394,12 @@ type UndoKeys = (
   scope: Scope,
   before: number,
   written: Written,
-  options: { verb: string; subject: string; conflict?: string },
+  options: { verb: string; subject: string; conflict?: string; warning?: string },
 ) => Promise<void>;
-type UndoRevision = (scope: Scope, revision: number) => Promise<void>;
+type UndoRevision = (scope: Scope, revision: number, warning?: string) => Promise<void>;
+type ReadExtent = (folder: Bytes, revision: number, eventsMax?: number, root?: Bytes) => Promise<Extent>;
+type InUseTest = (entries: { key: Bytes }[]) => (entry: Entry) => unknown;
+type InUseWarning = (originals: Entry[], written: Step[]) => unknown;
 type PreviewCopy = (copied: Copied, target: Bytes, dropsLeases: boolean) => Promise<void>;
 type CommitDelete = (folder: Bytes, revision: number) => Promise<{ revision: number; deleted: number }>;
 /** `leases` records for each lease if it is alive. */

@@ -66,6 +66,7 @@ scenario("any change in the folder after the preview stops a write", { failures:
     await tab.click(verb);
     await tab.sees("Another client has changed app/passing since the preview");
     assert.deepEqual(await member.content(), { "app/a": "new" });
+    assert.ok(await tab.control(verb).isDisabled(), verb);
     await tab.click("Cancel");
   }
   await previewRestore(tab, 2);
@@ -157,7 +158,8 @@ centralScenario("a folder is copied and renamed, and both are undone", {}, async
 
   await previewCopy(tab, "Rename…", "next/");
   await tab.sees("200 new", "200 deleted");
-  await confirm(tab, member, "Rename", "Changed 400 keys");
+  await confirm(tab, member, "Rename", "Renamed staging/ to next/ (200 keys)");
+  assert.equal(new URL(tab.page.url()).pathname, "/console/keys/next/");
   assert.deepEqual(Object.keys(await member.content()).filter(key => !key.startsWith("prod/")),
     Object.keys(staging).sort().map(key => key.replace("staging", "next")));
   await tab.click("Undo");
@@ -176,12 +178,16 @@ scenario("a copy keeps or drops leases, and a rename keeps them", { failures: /4
   await tab.top.getByLabel("Drop leases").check();
   await tab.click("Preview");
   await confirm(tab, member, "Copy", "Changed 1 key");
-  for (const [item, verb, name] of [["Copy to…", "Copy", "a/copy"], ["Rename…", "Rename", "a/renamed"]]) {
+  for (const [item, verb, name, notice, shown] of [
+    ["Copy to…", "Copy", "a/copy", "Changed 1 key", "a/key"],
+    ["Rename…", "Rename", "a/renamed", "Renamed a/key to a/renamed.", "a/renamed"],
+  ]) {
     await tab.goto("keys/a/key");
     await tab.page.locator(".detail").getByText(item).click();
     await tab.fill(/name/i, name);
     await tab.click("Preview");
-    await confirm(tab, member, verb, "Changed");
+    await confirm(tab, member, verb, notice);
+    assert.equal(new URL(tab.page.url()).pathname, `/console/keys/${shown}`);
   }
   const keys = ["a/copy", "a/renamed", "dropped/key", "kept/key"];
   assert.deepEqual(await member.content(), Object.fromEntries(keys.map(key => [key, "\0binary"])));
@@ -189,6 +195,23 @@ scenario("a copy keeps or drops leases, and a rename keeps them", { failures: /4
   await tab.click("Undo");
   await confirm(tab, member, "Undo your changes", "Changed 2 keys");
   assert.deepEqual([await member.leaseOf("a/key"), (await member.content())["a/renamed"]], [lease, undefined]);
+});
+
+scenario("a copy and a rename warn of the keys that are in use", {}, async ({ member, open }) => {
+  for (const key of ["a/list/0", "a/list/1", "a/session"]) await member.put(key, "value");
+  const tab = await open("keys/a/");
+  await previewCopy(tab, "Copy to…", "b");
+  await tab.sees("3 new");
+  assert.equal(await tab.top.getByRole("alert").count(), 0);
+  await tab.click("Cancel");
+  for (const key of ["a/lock", "b/own"]) await fetch(`${member.url}/lock/${key}`, { method: "PUT", body: "anna" });
+  for (const key of ["b/session", "b/surplus"]) await member.putWithTtl(key, "live", 3600);
+  for (const item of ["Copy to…", "Rename…"]) {
+    await previewCopy(tab, item, "b");
+    await tab.sees("b/ exists", /4 keys with a lease or of a lock.*: a\/lock\/0, b\/own\/0, b\/session, b\/surplus\./);
+    await inspectIfLong(tab, "copy-in-use");
+    await tab.click("Cancel");
+  }
 });
 
 scenario("a copy to a wrong name is refused before its preview", { failures: /40[13]/ }, async ({ member, open }) => {
@@ -265,6 +288,42 @@ scenario("Changes undoes a rename, and a transaction across the store", { failur
   await tab.click("Undo the whole revision…");
   await tab.sees("in a/ and b/");
   await confirm(tab, member, "Undo the changes", "Changed 600 keys");
+  assert.deepEqual(await member.content(), content);
+});
+
+centralScenario("the undo of a whole revision covers keys outside the shown folder", { failures: /404/ }, async ({ member, open }) => {
+  const tab = await open();
+  for (const [count, shown] of [[1, "live"], [3, "live"], [1500, "prod"]]) {
+    await member.fill(count, i => [`web/prod/${i}`, `${i}`]);
+    const content = await member.content();
+    const { revision } = await member.transact({ move: "web/prod/", to: "web/live/" });
+    await tab.goto(`changes/web/${shown}/?since=${revision - 1}`);
+    await tab.page.locator(`[data-row^="${revision} "]`).first().click();
+    await tab.click("Undo the whole revision…");
+    await confirm(tab, member, "Undo the changes", `Changed ${(2 * count).toLocaleString("en")} keys`);
+    assert.deepEqual(await member.content(), content);
+  }
+});
+
+scenario("the undo of a revision says so if the user reads only a part", { failures: /40[134]/ }, async ({ member, open }) => {
+  await member.fill(3, i => [`web/prod/${i}`, `${i}`]);
+  const content = await member.content();
+  const { revision } = await member.transact({ move: "web/prod/", to: "web/live/" });
+  await member.addUser("anna", "live", ["READWRITE", "web/live/"]);
+  await member.addUser("ben", "web", ["READWRITE", "web/"]);
+  await member.enableAuthentication();
+  let tab;
+  for (const [user, folder] of [["anna", "web/live/"], ["ben", "web/"]]) {
+    await tab?.page.close();
+    tab = await open(`changes/web/live/?since=${revision - 1}`);
+    await tab.logIn(user);
+    await tab.click(/^put web\/live\/1/);
+    await tab.control("Undo for this key…").waitFor();
+    assert.equal(await tab.control(/whole/).count(), 0);
+    await tab.click("Undo a part of the revision…");
+    await tab.sees(`This covers only ${folder}, because`, "3 deleted");
+  }
+  await confirm(tab, member, "Undo the changes", "Changed 6 keys");
   assert.deepEqual(await member.content(), content);
 });
 

@@ -7,7 +7,7 @@ import { managerOf, shownValue } from "./objects.js";
 import { canWrite, here, link, route } from "./state.js";
 import { keyUrl, mayWrite, readDecoded, readPage, readRanges, readStamps, readUser } from "./store.js";
 import { ZONE } from "./time.js";
-import { folderOf, range } from "./tree.js";
+import { commonFolder, range } from "./tree.js";
 import * as ui from "./ui.js";
 import { folderActions, restoreKey } from "./writes.js";
 
@@ -15,12 +15,11 @@ const { html, when } = ui;
 const CHANGES_MAX = 200;
 /** More deletions in one revision appear as one row. */
 const DELETE_ROWS_MAX = 10;
-/** Keys that are recorded for the undo of a revision. */
-const UNDO_KEYS_MAX = 100;
+/** The dialog of a change reads this many events of its revision. An undo reads all. */
+const SAMPLE_EVENTS = 1000;
 const BACKLOG_REVISIONS = 1000;
 const BUCKET_MS = 10_000;
 const HOLD_MS = 2000;
-const UNDO_ALL = "Undo the whole revision…";
 
 /** @type {Watch | null} */
 export let watch = null;
@@ -91,38 +90,21 @@ async function loadTotals() {
 	}
 }
 
-/** Returns the deepest folder that contains a key and `folder`. @type {(key: Bytes, folder?: Bytes) => Bytes} */
-function commonFolder(key, folder = folderOf(key)) {
-	while (!key.startsWith(folder)) folder = folderOf(folder.slice(0, -1));
-	return folder;
-}
+/** Reads the first changes of a revision in all folders. Returns null if it is compacted. @param {number} revision */
+const readSample = async revision => revision > feed.compacted + 1
+	? (await folderActions()).readExtent(route.folder, revision, SAMPLE_EVENTS).catch(tolerate(410))
+	: null;
 
-/** Records where a revision has changed keys, including those that get no row. @param {WatchEvent} event */
-function addToExtent(event) {
-	const [key, revision] = [atob(event.kv.key), Number(event.kv.mod_revision)];
-	if (feed.extent?.revision !== revision) feed.extent = { revision, keys: new Set(), folders: {} };
-	const { keys, folders } = feed.extent;
-	if (keys.size < UNDO_KEYS_MAX) keys.add(key);
-	else feed.extent.hasMore = true;
-	const type = event.type ?? "PUT";
-	// A flood cuts off the events.
-	folders[type] = watch?.isFlooded ? route.folder : commonFolder(key, folders[type]);
-	feed.extent.hasMore ||= watch?.isFlooded;
-	event.extent = feed.extent;
-}
-
-/** Returns the action that undoes a whole revision, or null if the user may not. @param {Extent} extent */
-const undoAction = async extent =>
-	extent.revision > feed.compacted + 1 && canWrite() ? (await folderActions()).undoAction(extent) : null;
+/** Returns the button that undoes a revision, or null if the user may not. @param {Extent | null} sample */
+const undoButton = async sample => sample && canWrite() ? (await folderActions()).undoButton(sample) : null;
 
 /** Returns the event, or one row for all events of a mass delete, which can span responses. @type {Merge} */
 function mergeDeletes(event) {
-	const { type, extent } = event;
-	if (!type) return event;
+	if (!event.type) return event;
 	const [key, revision] = [atob(event.kv.key), Number(event.kv.mod_revision)];
 	// After a lost connection, an incomplete revision starts again.
 	if (feed.deletes?.revision !== revision || feed.deletes.first === key) {
-		feed.deletes = { revision, key, first: key, count: 0, type: "delete", sides: [], arrivedAt: 0, extent };
+		feed.deletes = { revision, key, first: key, count: 0, type: "delete", sides: [], arrivedAt: 0 };
 	}
 	const { deletes } = feed;
 	deletes.key = commonFolder(key, deletes.key);
@@ -134,10 +116,10 @@ function mergeDeletes(event) {
 /** @param {WatchEvent | Change} item */
 function addRow(item) {
 	if ("kv" in item) {
-		const { kv, prev_kv, extent } = item;
+		const { kv, prev_kv } = item;
 		const type = item.type ? "delete" : "put";
 		const sides = summary(prev_kv && atob(prev_kv.value ?? ""), type === "put" ? atob(kv.value ?? "") : undefined);
-		item = { revision: Number(kv.mod_revision), key: atob(kv.key), type, sides, arrivedAt: 0, extent };
+		item = { revision: Number(kv.mod_revision), key: atob(kv.key), type, sides, arrivedAt: 0 };
 	}
 	const { revision, key, count } = item;
 	for (const [id, old] of count ? feed.changes : []) {
@@ -152,7 +134,6 @@ function addRow(item) {
 /** @param {WatchEvent[]} events */
 function onEvents(events) {
 	const wanted = events.filter(({ kv }) => Number(kv.mod_revision) <= (watch?.until || Infinity));
-	wanted.forEach(addToExtent);
 	wanted.flatMap(mergeDeletes).slice(-CHANGES_MAX).forEach(addRow);
 	const live = wanted.filter(({ kv }) => Number(kv.mod_revision) > feed.openedAt);
 	const bucket = Math.floor(Date.now() / BUCKET_MS);
@@ -178,26 +159,28 @@ const totalText = ({ count = 0, isPartial }) => when(isPartial, "at least ") + p
 
 /** @param {Change} change */
 async function showMassDelete(change) {
-	const { key, revision, stamp, extent } = change;
-	const undo = await undoAction(extent);
+	const { key, revision, stamp } = change;
+	const undo = await undoButton(await readSample(revision));
 	ui.dialog({
 		title: `Revision ${number(revision)}`,
 		body: html`<p>Deleted ${totalText(change)} in ${nameView(key) || "the store"}.</p>${ui.stampView(stamp)}
 			<a href=${link({ folder: key, at: "", revision: revision - 1 })}>Show the folder before</a>`,
 		cancel: "Close",
-		confirm: undo ? UNDO_ALL : "",
-		submit: () => undo?.(),
+		confirm: undo?.text,
+		submit: undo?.action,
 	});
 }
 
 /** @param {Change} change */
-async function showChange({ key, revision, stamp, extent }) {
+async function showChange({ key, revision, stamp }) {
 	const after = await readDecoded(key, revision);
 	const before = await readDecoded(key, revision - 1).then(entry => ({ entry }), tolerate(410));
 	const undoKey = before && mayWrite(key) && (() => restoreKey(key, revision - 1, true));
-	const undoAll = before && extent.keys.size > 1 && await undoAction(extent);
+	const sample = await readSample(revision);
+	const hasOthers = sample && sample.events.length > 1;
+	const undoAll = before && hasOthers && await undoButton(sample);
 	const [main, other] = [
-		...undoAll ? [{ text: UNDO_ALL, action: undoAll }] : [],
+		...undoAll ? [undoAll] : [],
 		...undoKey ? [{ text: undoAll ? "Undo for this key…" : "Undo this change…", action: undoKey }] : [],
 	];
 	ui.dialog({
@@ -205,7 +188,7 @@ async function showChange({ key, revision, stamp, extent }) {
 		body: [ui.keyLink(key), ui.stampView(stamp, managerOf(after, before?.entry)),
 			when(before || after, ui.diffView(shownValue(before?.entry), shownValue(after))),
 			when(!before, html`<p>The previous version is compacted.</p>`),
-			when(extent.keys.size > 1, html`<p>This revision has also changed other keys.</p>`)],
+			when(hasOthers, html`<p>This revision has also changed other keys.</p>`)],
 		cancel: "Close",
 		other,
 		confirm: main?.text,

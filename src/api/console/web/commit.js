@@ -8,7 +8,9 @@ import { childOf } from "./tree.js";
 const STEPS_MAX = 10_000;
 /** The limit of /v3, and of /kv in a store without the step `copy`. */
 const PLAIN_STEPS_MAX = 128;
-export const STALE_PREVIEW = "Another client has changed a key since the preview. Cancel and try again.";
+
+export const stalePreview = (names = "a key") => Object.assign(
+	new Error(`Another client has changed ${names} since the preview. Cancel and try again.`), { status: 412 });
 
 /** Returns true if a step would leave its key as it is. @param {Step} step */
 export const isSame = ({ from, to }) => from && to && from.lease === to.lease
@@ -23,8 +25,7 @@ export const postTxn = (conditions, steps) =>
 	writeOnce("/kv", { method: "POST", body: JSON.stringify({ if: conditions, do: steps }) }).catch(error => {
 		if (error.status !== 412) throw error;
 		const [first, second] = error.failed?.map(toEntry) ?? [];
-		const names = first ? label(first.key) + (second ? " and other keys" : "") : "a key";
-		throw new Error(STALE_PREVIEW.replace("a key", () => names));
+		throw stalePreview(first && label(first.key) + (second ? " and other keys" : ""));
 	});
 
 /** @type {FolderCondition} */
@@ -113,7 +114,7 @@ async function commitPlain({ source }, steps) {
 	}).catch(error => {
 		throw Object.assign(error, /request is too large|larger than max/.test(error.text) && { status: 413 });
 	});
-	if (!succeeded) throw new Error(STALE_PREVIEW);
+	if (!succeeded) throw stalePreview();
 	return Number(header.revision);
 }
 

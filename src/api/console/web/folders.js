@@ -1,14 +1,14 @@
 // The actions on several keys: restore, undo, copy, rename, upload, download and delete.
-import { tolerate, write } from "./api.js";
+import { readLines, tolerate, write } from "./api.js";
 import { nameView } from "./bidi.js";
-import { copyStep, postTxn, STALE_PREVIEW, unchangedSince } from "./commit.js";
+import { copyStep, isSame, postTxn, stalePreview, unchangedSince } from "./commit.js";
 import { label, number, plural, toBytes, toText } from "./format.js";
 import { momentField, parseMoment } from "./past.js";
 import { OVERWRITTEN, preview } from "./preview.js";
-import { route } from "./state.js";
-import { mayWrite, readKey, readPage } from "./store.js";
+import { link, navigate, route } from "./state.js";
+import { keyUrl, mayWrite, readKey, readPage, toEntry } from "./store.js";
 import { localTime } from "./time.js";
-import { range } from "./tree.js";
+import { childOf, commonFolder, folderOf, range } from "./tree.js";
 import { code, dialog, download, field, html, notify, when } from "./ui.js";
 import { parseUpload } from "./upload.js";
 
@@ -16,6 +16,9 @@ const KEPT = "skipped (changed since)";
 const IN_USE = "skipped (in use)";
 /** Equal to the limit of a copy in the member. */
 const VALUE_BYTES_MAX = 2 ** 26;
+/** The undo of a revision reads up to this many keys one by one. */
+const SINGLE_KEYS_MAX = 100;
+const NAMES_MAX = 10;
 
 /** @param {Bytes} folder */
 const nameOf = folder => label(folder) || "the store";
@@ -70,14 +73,17 @@ async function planRestore(scope, source) {
 	return { folders: scope.folders, revision, source, all };
 }
 
-/** Keeps the keys of running programs and of locks, which would otherwise get a second holder. @param {Step[]} steps */
+/** Returns a test for the entries of running programs and of locks. @type {InUseTest} */
+function inUseTest(entries) {
+	const keys = new Set(entries.map(({ key }) => key));
+	// A lock without a TTL has the key `0`. So has a numbered list, but that goes on with `1`.
+	return ({ key, lease }) => lease || key.endsWith("/0") && !keys.has(key.replace(/0$/, "1"));
+}
+
+/** Keeps the keys that are in use, so that no lock gets a second holder. @param {Step[]} steps */
 function spareLiveKeys(steps) {
-	const keys = new Set(steps.map(({ key }) => key));
-	/** @param {Bytes} key */
-	const isLastingLock = key => key.endsWith("/0") && !keys.has(key.replace(/0$/, "1"));
-	for (const step of steps) {
-		if (step.from && !step.to && (step.from.lease || isLastingLock(step.key))) step.conflict = IN_USE;
-	}
+	const isInUse = inUseTest(steps);
+	for (const step of steps) if (step.from && !step.to && isInUse(step.from)) step.conflict = IN_USE;
 }
 
 export const promptRestore = ({ folder } = route) => dialog({
@@ -101,11 +107,11 @@ const placeOf = ({ folders, keys = [] }) =>
 	folders || keys.length < 3 ? ` in ${(folders ?? keys).map(nameOf).join(" and ")}` : "";
 
 /** Previews the restore of the written keys. `conflict` is the group for keys changed since. @type {UndoKeys} */
-async function undoKeys(scope, before, written, { verb, subject, conflict = OVERWRITTEN }) {
+async function undoKeys(scope, before, written, { conflict = OVERWRITTEN, ...texts }) {
 	const plan = await planRestore(scope, before);
 	const shown = plan.all.filter(({ key }) => written.has(key));
 	for (const step of shown) if ((step.from?.revision ?? 0) !== written.get(step.key)) step.conflict = conflict;
-	await preview({ verb, subject, plan, shown, undo: undoIn(scope) });
+	await preview({ ...texts, plan, shown, undo: undoIn(scope) });
 }
 
 /** @type {(scope: Scope) => Undo} */
@@ -113,31 +119,61 @@ const undoIn = scope => (before, written) => undoKeys(scope, before, written,
 	{ verb: "Undo your changes", subject: `${placeOf(scope).trim()} after revision ${number(before)}` });
 
 /** Previews the undo of all that one revision has changed in a scope. @type {UndoRevision} */
-async function undoRevision(scope, revision) {
+async function undoRevision(scope, revision, warning) {
 	const steps = stepsTo(await readScope(scope, revision - 1, 0), await readScope(scope, revision, 0))
 		.filter(({ to }) => !to || to.revision === revision);
 	const written = new Map(steps.map(({ key, to }) => [key, to ? revision : 0]));
 	// The undo of a deletion spares the keys that exist again.
 	const conflict = steps.some(({ to }) => to) ? OVERWRITTEN : KEPT;
 	const subject = `of revision ${number(revision)}${placeOf(scope)}`;
-	await undoKeys(scope, revision - 1, written, { verb: "Undo the changes", subject, conflict });
+	await undoKeys(scope, revision - 1, written, { verb: "Undo the changes", subject, conflict, warning });
+}
+
+/** Reads a revision's changes in the store, or else in the widest readable parent of a folder. @type {ReadExtent} */
+export async function readExtent(folder, revision, eventsMax, root = "") {
+	const url = keyUrl(root, { watch: true, since: String(revision - 1), values: "false", progress: "1s" }, true);
+	try {
+		const lines = await readLines(url,
+			(line, count) => line.revision > revision || line.type === "progress" || count === eventsMax);
+		return { root, revision, events: lines.filter(line => line.type !== "progress" && line.revision === revision) };
+	} catch (error) {
+		if (error.status !== 403 || root === folder) throw error;
+		return readExtent(folder, revision, eventsMax, childOf(root, folder).key);
+	}
 }
 
 /** Returns the keys or the folders to read for the undo of a revision. @param {Extent} extent @returns {Scope} */
-function scopeOf({ keys, hasMore, folders }) {
-	const names = Object.values(folders).map(name => name.startsWith(route.folder) ? name : route.folder);
-	const [first, second = first] = names.sort();
+function scopeOf({ root, events }) {
+	const keys = events.map(event => toEntry(event).key);
+	/** The common folder of the puts, and that of the deletions. @type {Record<string, Bytes>} */
+	const folders = {};
+	for (const [i, { type }] of events.entries()) folders[type] = commonFolder(keys[i], folders[type]);
+	const [first, second = first] = Object.values(folders).map(name => name.startsWith(root) ? name : root).sort();
 	// A few keys must not cause a read of the whole store.
-	if (!first && !hasMore) return { keys: [...keys] };
+	if (!first && keys.length <= SINGLE_KEYS_MAX) return { keys };
 	return { folders: second.startsWith(first) ? [first] : [first, second] };
 }
 
-/** Returns the action that undoes a revision of Changes, or null if the roles forbid it. @param {Extent} extent */
-export async function undoAction(extent) {
-	const scope = scopeOf(extent);
-	const { folders = [route.folder] } = scope;
+/** Returns the button that undoes a revision of Changes, or null if the roles forbid it. @param {Extent} sample */
+export async function undoButton(sample) {
+	const { root, revision } = sample;
+	const { folders = [root] } = scopeOf(sample);
 	await Promise.all(folders.map(folder => readRevision({ folders: [folder] })));
-	return folders.every(folder => mayWrite(folder, true)) ? () => undoRevision(scope, extent.revision) : null;
+	if (!folders.every(folder => mayWrite(folder, true))) return null;
+	const warning = root && `This covers only ${label(root)}, because you may not read the whole store. `
+		+ "If the revision has moved keys here from another folder, they will be in neither.";
+	return {
+		text: root ? "Undo a part of the revision…" : "Undo the whole revision…",
+		action: async () => undoRevision(scopeOf(await readExtent(root, revision)), revision, warning),
+	};
+}
+
+/** Names the keys in use that a copy or a rename reads, overwrites or deletes. @type {InUseWarning} */
+function inUseWarning(originals, written) {
+	const replaced = written.flatMap(step => step.from && !isSame(step) ? step.from : []);
+	const names = [...originals, ...replaced].filter(inUseTest([...originals, ...written])).map(({ key }) => label(key));
+	return when(names.length, `This affects ${plural(names.length)} with a lease or of a lock, which programs may be `
+		+ `using: ${names.slice(0, NAMES_MAX).join(", ")}${when(names.length > NAMES_MAX, " and more")}.`);
 }
 
 /** Previews a copy or a rename. The destination becomes equal to the source. @type {PreviewCopy} */
@@ -164,13 +200,21 @@ async function previewCopy({ name, isFolder, isMove }, target, dropsLeases) {
 		? { move: "", key64: btoa(name), to: "", to64: btoa(target), replace: true }
 		: copyStep(name, target, undefined, dropsLeases ? "drop" : "keep");
 	const all = [...written, ...isMove ? stepsTo(originals, []) : []];
+	const subject = `${label(name)} to ${label(target)}`;
+	/** @type {Notify} */
+	function openTarget(_, undo) {
+		navigate(link({ folder: folderOf(target), key: isFolder ? "" : target }));
+		notify(`Renamed ${subject}${when(isFolder, ` (${plural(originals.length)})`)}.`, undo);
+	}
+	const exists = when(replaced.length,
+		`${label(target)} exists. ${isFolder ? "This replaces all its keys." : "This replaces its value."} `);
 	await preview({
 		verb: isMove ? "Rename" : "Copy",
-		subject: `${label(name)} to ${label(target)}`,
+		subject,
 		plan: { folders: scope(name, target).folders, revision, source: revision, command, all },
 		undo: undoIn(isMove ? scope(name, target) : scope(target)),
-		warning: when(replaced.length,
-			`${label(target)} exists. ${isFolder ? "This replaces all its keys." : "This replaces its value."}`),
+		warning: `${exists}${inUseWarning(originals, written)}`,
+		finish: isMove ? openTarget : notify,
 	});
 }
 
@@ -201,7 +245,7 @@ async function commitDelete(folder, revision) {
 	const unchanged = { ...range(folder), target: "MOD", result: "LESS", mod_revision: revision + 1 };
 	const { succeeded, header, responses } =
 		await write("/v3/kv/txn", { compare: [unchanged], success: [{ request_delete_range: range(folder) }] });
-	if (!succeeded) throw new Error(STALE_PREVIEW);
+	if (!succeeded) throw stalePreview();
 	return { revision: Number(header.revision), deleted: Number(responses[0].response_delete_range.deleted ?? 0) };
 }
 

@@ -1,7 +1,7 @@
 // The Leases screen. Lease IDs have 64 bits, so they are never converted to numbers.
 import { read, session, tolerate, write } from "./api.js";
 import { nameView, valueText } from "./bidi.js";
-import { STALE_PREVIEW } from "./commit.js";
+import { stalePreview } from "./commit.js";
 import { duration, excerpt, leaseHex, leaseText, number, plural } from "./format.js";
 import { canWrite, reload } from "./state.js";
 import { loadGrants, mayWrite, readPage, readTimeToLive, readUser } from "./store.js";
@@ -71,7 +71,7 @@ async function revoke(lease) {
 		confirm: "Revoke",
 		kind: "danger",
 		async submit() {
-			if (JSON.stringify((await readLease(lease)).keys) !== JSON.stringify(keys)) throw new Error(STALE_PREVIEW);
+			if (JSON.stringify((await readLease(lease)).keys) !== JSON.stringify(keys)) throw stalePreview();
 			await write("/v3/lease/revoke", { ID });
 			notify("Revoked the lease.");
 		},

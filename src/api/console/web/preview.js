@@ -54,7 +54,7 @@ function firstBatch(steps) {
 }
 
 /** Refuses steps that do not fit into one revision, and offers to write them in several. @type {OfferSteps} */
-function offerSteps({ verb, subject, plan, undo }, steps, reason) {
+function offerSteps({ verb, subject, plan, undo, finish = notify }, steps, reason) {
 	const bytes = steps.reduce((sum, { key, to }) => sum + key.length + (to?.value.length ?? 0), 0);
 	const sizeText = `${when(steps.some(({ to }) => to?.isBare), "more than ")}${size(bytes)}`;
 	// The batches change the folders, so only the conditions of the keys remain.
@@ -62,7 +62,7 @@ function offerSteps({ verb, subject, plan, undo }, steps, reason) {
 	/** @type {Written} */
 	const written = new Map();
 	let [before, keysMax] = [0, 10_000];
-	const report = () => notify(`Changed ${plural(written.size)}.`, () => undo(before, written));
+	const report = (show = notify) => show(`Changed ${plural(written.size)}.`, () => undo(before, written));
 	dialog({
 		title: `${verb} ${subject}`,
 		body: html`${problem(`${plural(steps.length)} with ${sizeText} do not fit into one revision. ${reason}`)}
@@ -82,17 +82,18 @@ function offerSteps({ verb, subject, plan, undo }, steps, reason) {
 					if (error.status === 413 && keysMax) continue;
 					keysMax ||= 1;
 					if (written.size) report();
-					throw new Error(`Stopped after ${number(written.size)} of ${plural(steps.length)}: ${error.message}`);
+					const text = `Stopped after ${number(written.size)} of ${plural(steps.length)}: ${error.message}`;
+					throw Object.assign(new Error(text), { status: error.status });
 				}
 			}
-			report();
+			report(finish);
 		},
 	});
 }
 
 /** @param {Proposal} proposal */
 export async function preview(proposal) {
-	const { verb, subject, plan, undo, warning = "", shown = plan.all } = proposal;
+	const { verb, subject, plan, undo, warning = "", shown = plan.all, finish = notify } = proposal;
 	/** @type {Groups} */
 	const groups = {};
 	const leases = new Map();
@@ -114,7 +115,7 @@ export async function preview(proposal) {
 		if (!chosen.length) throw new Error("Enter a TTL.");
 		try {
 			const revision = await commit(plan, chosen);
-			notify(`Changed ${plural(chosen.length)}.`, () => undo(revision - 1, writtenBy(chosen, revision)));
+			finish(`Changed ${plural(chosen.length)}.`, () => undo(revision - 1, writtenBy(chosen, revision)));
 		} catch (error) {
 			if (error.status !== 413 || chosen.length === 1) throw error;
 			offerSteps(proposal, chosen, error.message);
@@ -123,7 +124,8 @@ export async function preview(proposal) {
 	dialog({
 		title: `${verb} ${subject}`,
 		body: [
-			problem(conflicts.length ? `This also undoes later changes of ${plural(conflicts.length)}.` : warning),
+			problem(warning),
+			problem(when(conflicts.length, `This also undoes later changes of ${plural(conflicts.length)}.`)),
 			groupsView(conflicts.length ? { [OVERWRITTEN]: conflicts, ...rest } : rest),
 			single && diffView(shownValue(single.from), shownValue(single.to)),
 			when(ended.length, steps.length

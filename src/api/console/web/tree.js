@@ -3,6 +3,12 @@
 /** Returns the folder that contains a key. @param {Bytes} key */
 export const folderOf = key => key.slice(0, key.lastIndexOf("/") + 1);
 
+/** Returns the deepest folder that contains a key and `folder`. @type {(key: Bytes, folder?: Bytes) => Bytes} */
+export function commonFolder(key, folder = folderOf(key)) {
+	while (!key.startsWith(folder)) folder = folderOf(folder.slice(0, -1));
+	return folder;
+}
+
 /** Returns the subfolder that contains a key, or else the key. @type {ChildOf} */
 export function childOf(folder, key) {
 	const end = key.indexOf("/", folder.length) + 1;

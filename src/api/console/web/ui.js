@@ -57,6 +57,7 @@ export const importScript = name => import(`./${name}.js`).catch(() => {
 export function dialog({ title, body, confirm, submit, kind = "primary", cancel = "Cancel", other }) {
 	const element = document.body.appendChild(document.createElement("dialog"));
 	let isBusy = false;
+	let isStale = false;
 	async function run(action = submit) {
 		if (isBusy) return;
 		isBusy = true;
@@ -66,6 +67,8 @@ export function dialog({ title, body, confirm, submit, kind = "primary", cancel 
 			element.close();
 		} catch (error) {
 			isBusy = false;
+			// After a failed condition, the same write would fail again.
+			isStale = error.status === 412;
 			draw(error.message);
 			if (!element.open) notify(`${title} failed. ${error.message}`);
 		}
@@ -74,8 +77,8 @@ export function dialog({ title, body, confirm, submit, kind = "primary", cancel 
 		<h2>${withNames(title)}</h2>${body}${problem(error)}
 		<footer>
 			${cancel && button(confirm ? cancel : "Close", () => isBusy || element.close())}
-			${other && button(other.text, () => run(other.action))}
-			${confirm && html`<button class=${kind}>${confirm}</button>`}
+			${other && when(!isStale, button(other.text, () => run(other.action)))}
+			${confirm && html`<button class=${kind} ?disabled=${isStale}>${confirm}</button>`}
 		</footer>
 	</form>`, element);
 	element.ariaLabel = title;
