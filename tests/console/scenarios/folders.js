@@ -115,6 +115,15 @@ scenario("an upload above the limit is refused with its size, or runs in steps",
   assert.deepEqual(await member.content(), {});
 });
 
+scenario("an upload above the limit is refused after a lost response too", { failures: /413|ERR_FAILED/ }, async ({ member, open }) => {
+  const tab = await open("keys/app/");
+  await previewUpload(tab, pairs(4, i => [i, "x".repeat(2 ** 19)]));
+  await tab.page.route(/idempotency_ttl/, route => route.abort(), { times: 1 });
+  await tab.click("Upload");
+  await tab.sees("4 keys with 2 MiB do not fit into one revision");
+  assert.deepEqual(await member.content(), {});
+});
+
 const held = { failures: /400/, release: "8086ecc" };
 
 scenario("during the hold of an upgrade, one revision has up to 128 keys", held, async ({ member, open }) => {

@@ -118,7 +118,9 @@ export function writeOnce(url, init) {
 				if (isUnsupported || isRecorded) settle();
 				if (isUnsupported && !own.mayHaveWritten) return send(url, plain);
 				const isFinal = status < 500 || status === 507;
-				if (isRecorded || isFinal && !own.isSent) throw error;
+				// An earlier attempt had the same size, so it has written nothing either.
+				const isTooLarge = message.includes("max-request-bytes");
+				if (isRecorded || isTooLarge || isFinal && !own.isSent) throw error;
 				reason = name === "TimeoutError" ? "The member did not respond." : message;
 				if (isFinal) break;
 				// Even before a 503, the browser may have sent the request once more.
