@@ -14,9 +14,10 @@ use super::{
     decode::DecodeFlags,
     history::QUIET,
     moment::{Since, stored_revision_at},
+    pages::Pages,
     stamps::{Stamp, Stamps, kv_path},
     target::Target,
-    targets::{MatchFlag, Targets},
+    targets::{MatchFlag, Targets, no_match},
     text::shown,
 };
 use crate::{
@@ -95,6 +96,7 @@ pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandE
         target: &target,
         selection: selection.as_ref(),
         has_changes: false,
+        has_matches: false,
         stamps: Stamps::new(&client, kv_path(&target), client.timeout()),
         table: (!flags.json).then(|| Table::new(end)),
         decoding: flags.decoding,
@@ -121,7 +123,21 @@ pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandE
         let name = shown(target.name());
         return Err(CommandError::No(format!("{name} has no keys, and no changes in this part of the history")));
     }
-    Ok(())
+    match &selection {
+        Some(selection) if !log.has_matches => check_match(&client, &target, selection).await,
+        _ => Ok(()),
+    }
+}
+
+/// Fails if no current key matches, because an empty list would read as "no changes".
+async fn check_match(client: &Client, folder: &Target, selection: &Targets) -> Result<(), CommandError> {
+    let mut pages = Pages::new(client, folder, 0, true);
+    while let Some(page) = pages.next().await? {
+        if page.iter().any(|entry| selection.admits(&entry.key)) {
+            return Ok(());
+        }
+    }
+    Err(no_match(folder))
 }
 
 fn list_backup(url: &str, target: &Target, matching: Option<&Targets>, flags: &LogFlags) -> Result<(), CommandError> {
@@ -186,6 +202,8 @@ struct Log<'a> {
     selection: Option<&'a Targets>,
     /// True if the target has changed, whatever the patterns select.
     has_changes: bool,
+    /// True if a change was listed.
+    has_matches: bool,
     stamps: Stamps<'a>,
     /// `None` if the output is JSON.
     table: Option<Table>,
@@ -247,6 +265,7 @@ impl Log<'_> {
         for change in changes.iter().filter(|change| change.entry.mod_revision <= self.end) {
             self.has_changes = true;
             if self.selection.is_none_or(|selection| selection.admits(&change.entry.key)) {
+                self.has_matches = true;
                 stamped.push((change, self.stamps.of(change.entry.mod_revision).await));
             }
         }

@@ -8,7 +8,7 @@ use clap::Args;
 use serde::Deserialize;
 use tokio::time;
 
-use super::target::Target;
+use super::{target::Target, text::shown};
 use crate::{
     base::{
         clock::{Clock as _, DOUBT_MILLIS_MAX, SystemClock},
@@ -149,6 +149,12 @@ pub(super) async fn read_error(client: &Client, target: &Target, revision: i64, 
     if error.is(&ApiError::FutureRevision) {
         let log = client.adviser.command("log");
         CommandError::Failed(format!("revision {revision} does not exist yet. To list the revisions, use {log}"))
+    } else if let ClientError::Refused { status, message } = &error
+        && error.is(&ApiError::PermissionDenied)
+    {
+        let name = if target.name().is_empty() { "all keys".to_owned() } else { shown(target.name()) };
+        let message = format!("{message}. The command needs the permission to read {name}");
+        ClientError::Refused { status: *status, message }.into()
     } else if !error.is_compacted() {
         error.into()
     } else if revision == 0 {

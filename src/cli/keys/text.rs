@@ -109,6 +109,11 @@ pub(in crate::cli) fn columns<const N: usize>(heading: [&str; N], rows: Vec<[Str
     rows.iter().map(line).collect()
 }
 
+/// Returns the text of an error without its full stop, and without a member's remark that nothing was written.
+pub(super) fn without_outcome(error: &str) -> &str {
+    error.trim_end_matches(" Nothing was written.").trim_end_matches('.')
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,7 +7,10 @@ use clap::Args;
 use hyper::Method;
 use serde_json::value::RawValue;
 
-use super::text::shown;
+use super::{
+    target::Target,
+    text::{shown, without_outcome},
+};
 use crate::{
     api::txn_result,
     base::{
@@ -16,7 +19,7 @@ use crate::{
             Id,
             text::{self, TextError},
         },
-        proto::etcdserverpb::TxnResponse,
+        proto::etcdserverpb::{Compare, TxnResponse},
     },
     cli::{
         client::{
@@ -57,7 +60,7 @@ pub(super) async fn run(client: Client, flags: &TxnFlags) -> Result<(), CommandE
         WriteError::Client(error @ ClientError::Refused { status: 404 | 412, .. })
             if is_for_kv && !error.is(&ApiError::LeaseNotFound) =>
         {
-            CommandError::No(format!("nothing was written: {error}"))
+            CommandError::No(format!("nothing was written: {}", without_outcome(&error.to_string())))
         }
         error => error.into(),
     })?;
@@ -66,7 +69,11 @@ pub(super) async fn run(client: Client, flags: &TxnFlags) -> Result<(), CommandE
         // The error is the same with and without a key.
         Reply::Unmet(_) if !extension.is_empty() && !is_for_kv => return Err(unmet(Vec::new())),
         Reply::Unmet(conflicts) => {
-            return Err(unmet(conflicts.iter().map(|conflict| state(&conflict.key(), conflict.revision)).collect()));
+            let states = conflicts.iter().map(|conflict| match (conflict.key(), conflict.revision) {
+                (key, 0) if fails_only_by_change(&txn.compare, &key) => format!("{} was deleted", shown(&key)),
+                (key, revision) => state(&key, revision),
+            });
+            return Err(unmet(states.collect()));
         }
         Reply::Fallback(_) if is_for_kv => {
             return Err(CommandError::Failed(
@@ -115,6 +122,12 @@ fn read(flags: &TxnFlags) -> Result<Vec<u8>, CommandError> {
         None => ("standard input".to_owned(), text::read_bytes(io::stdin().lock(), TXN_TEXT_BYTES_MAX)),
     };
     bytes.map_err(|error| CommandError::Failed(format!("failed to read {name}: {error}")))
+}
+
+/// Returns true if only `unchanged_since` can have failed for a key. Other conditions also fail if it has never existed.
+fn fails_only_by_change(conditions: &[Compare], key: &[u8]) -> bool {
+    conditions.iter().any(|it| it.is_unchanged_since() && Target::of(&it.key).contains(key))
+        && !conditions.iter().any(|it| !it.is_unchanged_since() && it.key == key)
 }
 
 /// Describes a key whose condition does not hold. A missing key is at revision 0.

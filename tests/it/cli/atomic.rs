@@ -121,16 +121,92 @@ fn the_conditions_of_etcd_find_a_change_of_the_last_moment() {
 
 #[test]
 fn a_compaction_beyond_the_preview_prevents_the_write() {
+    for (line, end) in [
+        ("cp a/ b/", "To see the new plan, run the command again"),
+        ("cp a/ b/ --revision 2", "Revision 2 was compacted meanwhile, so it can no longer be copied"),
+        ("revert a/ --revision 2", "The planned deletes are not saved: delete the keys that the plan lists yourself."),
+    ] {
+        let (_dir, server) = server();
+        text(&server, "put a/x 1");
+        text(&server, "put a/y 1");
+        let question = Question::of(&server, line);
+        for line in ["del a/x", "put other 1", "compact 5"] {
+            text(&server, line);
+        }
+        let (code, screen) = question.answer("y");
+        let problem = "nothing was written, because the history was compacted after the preview";
+        assert!(code == 2 && screen.contains(problem) && screen.trim_end().ends_with(end), "{line}: {screen}");
+        assert_eq!((screen.contains("again"), &*contents(&server)), (end.contains("again"), "a/y=1 other=1"));
+    }
+}
+
+#[test]
+fn cp_and_mv_refuse_keys_that_are_in_use() {
     let (_dir, server) = server();
-    text(&server, "put a/x 1");
-    text(&server, "put a/y 1");
-    let question = Question::of(&server, "cp a/ b/");
-    for line in ["del a/y", "put other 1", "compact 5"] {
+    let lease = text(&server, "lease add 10m").trim().parse::<i64>().unwrap();
+    let lock = format!("held/job/{lease:x}");
+    for key in [&lock, "live/x"] {
+        text(&server, &format!("put {key} anna --lease {lease}"));
+    }
+    for key in ["lasting/job/0", "data/x", "list/0", "list/1"] {
+        text(&server, &format!("put {key} {key}"));
+    }
+    let (held, lasting, live) =
+        (&*format!("{lock} belongs to a lock"), "lasting/job/0 belongs", "live/x has a live lease");
+    for (line, problem) in [
+        ("mv held/ new/", held),
+        ("cp held/ new/ --leases keep", held),
+        ("cp held/ new/ --leases drop", held),
+        ("cp data/ held/ --replace", held),
+        ("mv lasting/ new/", lasting),
+        ("cp lasting/ new/", lasting),
+        ("cp data/x lasting/job/0 --replace", lasting),
+        ("cp data/ live/ --replace", live),
+        ("mv list/ live/ --replace", live),
+    ] {
+        let before = revision(&server);
+        let (code, error) = direct(&server, &format!("{line} --yes"), "");
+        assert!(code == 1 && error.contains(problem) && error.contains("--include-live-keys"), "{line}: {error}");
+        assert_eq!(revision(&server), before, "{line}");
+        text(&server, &format!("{line} --dry-run --include-live-keys"));
+    }
+    for line in ["mv list/ items/", "mv live/ moved/", "mv held/ moved/ --replace --include-live-keys"] {
+        write_once(&server, &format!("{line} --yes"), "");
+    }
+    assert_eq!(text(&server, "ls -R moved/"), format!("moved/job/{lease:x}\n"));
+}
+
+#[test]
+fn a_refused_copy_names_the_permission() {
+    let (_dir, server) = server();
+    let lease = text(&server, "lease add 10m");
+    text(&server, &format!("put st/x 1 --lease {}", lease.trim()));
+    for line in [
+        "user add root",
+        "user add anna",
+        "role add root",
+        "role add dev",
+        "user grant root root",
+        "user grant anna dev",
+    ] {
+        assert_eq!(direct(&server, line, "secret").0, 0, "{line}");
+    }
+    for line in ["role grant dev read st/", "role grant dev write pr/", "role grant dev readwrite own/", "auth enable"]
+    {
         text(&server, line);
     }
-    let (code, screen) = question.answer("y");
-    assert!(code == 2 && screen.contains("nothing was written") && screen.contains("compacted"), "{screen}");
-    assert_eq!(contents(&server), "a/x=1 other=1");
+    for (line, needed) in [
+        ("cp st/ pr/ --yes", "to read pr/"),
+        ("mv st/ pr/ --replace --yes", "to read pr/"),
+        ("diff st/ pr/", "to read pr/"),
+        ("cp pr/ own/ --yes", "to read pr/"),
+        ("mv st/ own/ --yes", "to write st/ and own/"),
+        ("cp st/ own/ --leases keep --yes", "use --leases drop"),
+    ] {
+        let (code, error) = direct(&server, &format!("{line} --user anna:secret"), "");
+        assert!(code == 2 && error.contains(needed), "{line}: {error}");
+    }
+    text(&server, "cp st/ own/ --leases drop --yes --user anna:secret");
 }
 
 #[test]
@@ -177,6 +253,7 @@ fn work_that_does_not_fit_is_refused_before_the_question() {
         let output = script.output().unwrap();
         let screen = String::from_utf8(output.stdout).unwrap();
         assert!(screen.contains(size) && screen.contains("add --steps") && !screen.contains("[y/N]"), "{screen}");
+        assert!(!screen.contains("a copy of a folder"), "{screen}");
         assert_eq!((output.status.code(), revision(&server)), (Some(2), 1));
     }
 }
@@ -247,11 +324,14 @@ fn txn_takes_the_steps_for_folders_and_10000_steps() {
     assert!(code == 0 && output.contains(r#""created":10000"#), "{output}");
     for txn in [copy, r#"{"do":[{"move":"missing/","to":"c/"}]}"#] {
         let (code, error) = direct(&server, "txn", txn);
-        assert!(code == 1 && error.contains("nothing was written"), "{error}");
+        assert!(code == 1 && error.matches("othing was written").count() == 1, "{error}");
     }
     text(&server, "del a/7");
     let (code, error) = direct(&server, "txn", copy);
-    assert!(code == 1 && error.contains("a/7 does not exist"), "{error}");
+    assert!(code == 1 && error.contains("a/7 was deleted"), "{error}");
+    let never = r#"{"if":[{"key":"b/","unchanged_since":3},{"key":"b/no","exists":true}],"do":[{"delete":"b/"}]}"#;
+    let (code, error) = direct(&server, "txn", never);
+    assert!(code == 1 && error.contains("b/no does not exist"), "{error}");
 }
 
 #[test]

@@ -7,8 +7,10 @@ use bytes::Bytes;
 
 use super::{
     batches::despite_rate,
-    comparison::{Comparison, Difference},
+    comparison::{Comparison, Difference, Source},
     forms::{CANDIDATES, FOLDER_MAX, Form, Scope, Transaction, Work},
+    plan::Plan,
+    rescue::is_compacted,
 };
 use crate::{
     base::{error::ApiError, input::format_bytes, proto::etcdserverpb::TxnResponse},
@@ -29,6 +31,8 @@ pub(super) type ChangedKey = (Bytes, i64);
 pub(super) enum Setback {
     /// These keys have changed since the preview. The list may be incomplete.
     Changed(Vec<ChangedKey>),
+    /// The revision of the preview is compacted, so changes since then cannot be detected.
+    Compacted,
     /// No transaction can hold the plans, because of this limit.
     TooLarge(String),
     /// Another error, before anything was written.
@@ -77,6 +81,9 @@ impl<'a> Commit<'a> {
             Err(Setback::Changed(keys)) if keys.is_empty() => {
                 Err(Setback::Changed(changed_keys(self.client, work).await.unwrap_or_default()))
             }
+            Err(Setback::Failed(
+                CommandError::Failed(_) | CommandError::Client(ClientError::Refused { status: 410, .. }),
+            )) if is_compacted(self.client, &work.plans, work.revision()).await => Err(Setback::Compacted),
             outcome => outcome,
         }
     }
@@ -147,6 +154,7 @@ impl<'a> Commit<'a> {
             None if work.plans.iter().any(|plan| plan.has_folder_name) => {
                 format!("the limit is {V3_STEPS_MAX} changes, because the name of a key ends in a slash")
             }
+            None if !work.plans.iter().any(copies_folder) => format!("the limit is {KV_STEPS_MAX} changes"),
             None => format!(
                 "the limit is {KV_STEPS_MAX} changes, or a copy of a folder with {} keys and {}",
                 FOLDER_MAX.keys,
@@ -154,6 +162,12 @@ impl<'a> Commit<'a> {
             ),
         })
     }
+}
+
+/// Returns true if a plan takes a whole folder from the history.
+fn copies_folder(plan: &Plan<'_>) -> bool {
+    let sides = plan.goal().sides;
+    matches!(sides.source, Source::Revision(_)) && sides.selection.is_none() && sides.target.name().ends_with(b"/")
 }
 
 fn exceeds_limit(error: &ClientError) -> bool {

@@ -100,9 +100,11 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Treats the keys of a stored source as if they had no leases.
+    /// Compares the keys of the source as if they had no leases. A difference still has the lease.
     pub(super) fn dropping_leases(mut self, drops_leases: bool) -> Comparison<'a> {
-        self.source.drops_leases = drops_leases;
+        if drops_leases {
+            self.is_equal = |source, current| source.value == current.value && current.lease == 0;
+        }
         self
     }
 
@@ -169,7 +171,6 @@ struct Entries<'a> {
     selection: Option<&'a Targets>,
     /// Revision that the user has selected. In an error, 0 means that a new attempt can succeed.
     revision: i64,
-    drops_leases: bool,
     pages: Option<Pages<'a>>,
     /// Entries that are read, but not compared yet.
     ready: VecDeque<KeyValue>,
@@ -189,7 +190,6 @@ impl<'a> Entries<'a> {
             target,
             selection,
             revision: 0,
-            drops_leases: false,
             pages: Some(Pages::new(client, target, revision, keys_only)),
             ready: VecDeque::new(),
             size: Size::default(),
@@ -215,7 +215,7 @@ impl<'a> Entries<'a> {
         for entry in entries.into_iter().filter(|entry| selection.is_none_or(|it| it.admits(&entry.key))) {
             self.size.keys += 1;
             self.size.bytes += (entry.key.len() + entry.value.len()) as u64;
-            self.ready.push_back(if self.drops_leases { KeyValue { lease: 0, ..entry } } else { entry });
+            self.ready.push_back(entry);
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{
     comparison::{Sides, Source},
     dialog::{DialogFlags, Job},
     pair,
-    plan::{Goal, Leases},
+    plan::{Goal, Leases, LiveKeys},
     report::Purpose,
 };
 use crate::cli::{
@@ -30,6 +30,10 @@ pub(in crate::cli) struct MoveFlags<const LAZY: bool = true> {
     /// Overwrite TO if it exists, and delete its keys that FROM lacks.
     #[arg(long)]
     replace: bool,
+
+    /// Accept the keys of locks, and replace keys of TO that have a live lease. A lock may then get a second holder.
+    #[arg(long)]
+    include_live_keys: bool,
 
     #[command(flatten)]
     dialog: DialogFlags,
@@ -74,7 +78,7 @@ pub(in crate::cli::keys) async fn copy(client: Client, flags: &CopyFlags) -> Res
     let job = Job {
         purpose: Purpose::Copy { from: &from, to: &to, past },
         time: time.as_deref(),
-        goals: vec![goal(&from, &to, Source::Revision(past.unwrap_or(revision)), leases)],
+        goals: vec![common.goal(&from, &to, Source::Revision(past.unwrap_or(revision)), leases, LiveKeys::Refuse)],
         // A past state cannot change.
         guarded: if past.is_some() { vec![&to] } else { vec![&from, &to] },
         revision,
@@ -90,8 +94,8 @@ pub(in crate::cli::keys) async fn rename(client: Client, flags: &MoveFlags) -> R
         purpose: Purpose::Move { from: &from, to: &to },
         time: None,
         goals: vec![
-            goal(&from, &to, Source::Revision(revision), Leases::Keep),
-            goal(&from, &from, Source::File(&[]), Leases::Keep),
+            flags.goal(&from, &to, Source::Revision(revision), Leases::Keep, LiveKeys::Refuse),
+            flags.goal(&from, &from, Source::File(&[]), Leases::Keep, LiveKeys::RefuseLocks),
         ],
         guarded: vec![&from, &to],
         revision,
@@ -100,11 +104,19 @@ pub(in crate::cli::keys) async fn rename(client: Client, flags: &MoveFlags) -> R
     flags.dialog.run(&client, job).await
 }
 
-fn goal<'a>(origin: &'a Target, target: &'a Target, source: Source<'a>, leases: Leases) -> Goal<'a> {
-    Goal { sides: Sides { origin, ..Sides::of(target, source) }, deletes: true, leases, includes_live_keys: true }
-}
-
 impl MoveFlags {
+    fn goal<'a>(
+        &self,
+        origin: &'a Target,
+        target: &'a Target,
+        source: Source<'a>,
+        leases: Leases,
+        guard: LiveKeys,
+    ) -> Goal<'a> {
+        let live_keys = if self.include_live_keys { LiveKeys::Include } else { guard };
+        Goal { sides: Sides { origin, ..Sides::of(target, source) }, deletes: true, leases, live_keys }
+    }
+
     /// Returns the source and the destination. They may be equal only if the source is a past state.
     fn names(&self, is_past: bool) -> Result<(Target, Target), CommandError> {
         let (from, to) = (Target::new(&self.from), Target::new(&self.to));

@@ -10,14 +10,18 @@ use super::{
     forms::Work,
     plan::{Goal, Plan},
     report::{Purpose, Report, changes},
-    rescue::rescue,
+    rescue::{is_compacted, rescue},
     step::Step,
 };
 use crate::{
-    base::input::format_bytes,
+    base::{error::ApiError, input::format_bytes},
     cli::{
         client::{Client, ClientError, CommandError, steps::V3_STEPS_MAX},
-        keys::{del::confirm, target::Target, text::shown},
+        keys::{
+            del::confirm,
+            target::Target,
+            text::{shown, without_outcome},
+        },
         output::{warn, write_error},
     },
 };
@@ -153,7 +157,15 @@ impl DialogFlags {
                 let problem = "nothing was written, because a lease has ended since the preview".to_owned();
                 (CommandError::No, problem, Some(format!("To see the new plan, {again}")))
             }
-            Err(Setback::Failed(error)) => (CommandError::Failed, format!("nothing was written: {error}"), None),
+            Err(Setback::Compacted) => {
+                let problem = "nothing was written, because the history was compacted after the preview".to_owned();
+                (CommandError::Failed, problem, Some(format!("To see the new plan, {again}")))
+            }
+            Err(Setback::Failed(error)) => {
+                let is_denied = matches!(&error, CommandError::Client(error) if error.is(&ApiError::PermissionDenied));
+                let problem = format!("nothing was written: {}", without_outcome(&error.to_string()));
+                (CommandError::Failed, problem, needed_permissions(purpose, work).filter(|_| is_denied))
+            }
             Err(Setback::TooLarge(limit)) => (
                 CommandError::Failed,
                 format!("nothing was written, because {}", too_large(purpose, work, &limit)),
@@ -213,9 +225,29 @@ impl DialogFlags {
     }
 }
 
-/// Saves the values of a failed revert that are no longer stored, and returns the advice for them.
+/// Returns the advice for a failed command whose source is no longer stored. Saves the values of a revert.
 async fn rescued(client: &Client, purpose: Purpose<'_>, work: &mut Work<'_>) -> Option<String> {
-    if let Purpose::Revert(_) = purpose { rescue(client, &mut work.plans).await } else { None }
+    match purpose {
+        Purpose::Revert(_) => rescue(client, &mut work.plans).await,
+        Purpose::Copy { past: Some(past), .. } if is_compacted(client, &work.plans, past).await => {
+            Some(format!("Revision {past} was compacted meanwhile, so it can no longer be copied"))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the permissions for the write of a copy or a move. A member does not say which one is missing.
+fn needed_permissions(purpose: Purpose<'_>, work: &Work<'_>) -> Option<String> {
+    let (names, remedy) = match purpose {
+        Purpose::Copy { to, .. } => (shown(to.name()), ". To copy the keys without leases, use --leases drop"),
+        Purpose::Move { from, to } => (format!("{} and {}", shown(from.name()), shown(to.name())), ""),
+        Purpose::Revert(_) | Purpose::Import => return None,
+    };
+    let mut advice = format!("The command needs the permission to write {names}");
+    if work.plans.iter().any(|plan| plan.leases().next().is_some()) {
+        advice += &format!(", and all keys of the leases that it keeps{remedy}");
+    }
+    Some(advice)
 }
 
 fn too_large(purpose: Purpose<'_>, work: &Work<'_>, limit: &str) -> String {
@@ -224,5 +256,5 @@ fn too_large(purpose: Purpose<'_>, work: &Work<'_>, limit: &str) -> String {
         true => "To write in several revisions, whose states clients will see, add --steps",
         false => "Run the command for one subfolder at a time",
     };
-    format!("one revision cannot hold {count} with {bytes}: {}. {advice}", limit.trim_end_matches('.'))
+    format!("one revision cannot hold {count} with {bytes}: {}. {advice}", without_outcome(limit))
 }

@@ -16,9 +16,10 @@ pub(super) fn check_kinds(first: &Target, second: &Target) -> Result<(), Command
     if first.is_folder() == second.is_folder() {
         return Ok(());
     }
-    let [folder, key] = if first.is_folder() { [first, second] } else { [second, first] }.map(|it| shown(it.name()));
+    let [folder, key] = if first.is_folder() { [first, second] } else { [second, first] };
+    let (folder, with_slash, key) = (shown(folder.name()), key.quoted_as_folder(), shown(key.name()));
     Err(CommandError::Failed(format!(
-        "{folder} is a folder, but {key} is a key: name two keys, or two folders, which end in a slash"
+        "{folder} is a folder, but {key} does not end in a slash: write {with_slash}, or name two keys"
     )))
 }
 

@@ -42,6 +42,17 @@ pub(super) enum Leases {
     Drop,
 }
 
+/// The treatment of a key that is [`InUse`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LiveKeys {
+    Include,
+    Skip,
+    /// The key of a lock is an error on either side, and so is a change of a key with a lease.
+    Refuse,
+    /// Only the key of a lock is an error. The other keys of a move keep their leases.
+    RefuseLocks,
+}
+
 /// The state that a command writes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Goal<'a> {
@@ -49,8 +60,7 @@ pub(super) struct Goal<'a> {
     /// True if keys that the source lacks are deleted.
     pub(super) deletes: bool,
     pub(super) leases: Leases,
-    /// True if keys that are [`InUse`] are changed too.
-    pub(super) includes_live_keys: bool,
+    pub(super) live_keys: LiveKeys,
 }
 
 impl<'a> Goal<'a> {
@@ -249,6 +259,7 @@ impl Planner<'_> {
                 Difference::Changed { source, current } => (Some(source), Some(current)),
                 Difference::OnlyCurrent(current) => (None, Some(current)),
             };
+            self.check_unused(source.as_ref(), current.as_ref()).await?;
             let step = match (&source, &current) {
                 (Some(source), current) => self.put(source.clone(), current.as_ref()).await?,
                 (None, current) => current.as_ref().filter(|_| self.goal.deletes).map(delete),
@@ -260,6 +271,38 @@ impl Planner<'_> {
         Ok(None)
     }
 
+    /// Fails if the goal refuses keys that are in use, and one side of a difference is such a key.
+    async fn check_unused(
+        &mut self,
+        source: Option<&KeyValue>,
+        current: Option<&KeyValue>,
+    ) -> Result<(), CommandError> {
+        if matches!(self.goal.live_keys, LiveKeys::Include | LiveKeys::Skip) {
+            return Ok(());
+        }
+        let refuse = |entry: &KeyValue, problem: &str| {
+            let key = shown(&entry.key);
+            Err(CommandError::No(format!(
+                "nothing was written, because {key} {problem}. To include such keys, add --include-live-keys"
+            )))
+        };
+        for (entry, state) in
+            [(source, self.goal.sides.source), (current, Source::Revision(self.comparison.revision()))]
+        {
+            if let Some(entry) = entry
+                && self.is_lock(entry, state).await?
+            {
+                return refuse(entry, "belongs to a lock");
+            }
+        }
+        match current {
+            Some(entry) if entry.lease != 0 && self.goal.live_keys == LiveKeys::Refuse => {
+                refuse(entry, "has a live lease")
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the reason to leave a key to its owner. A key with a lease proves that the lease exists.
     async fn in_use(
         &mut self,
@@ -267,7 +310,7 @@ impl Planner<'_> {
         source: Option<&KeyValue>,
         current: Option<&KeyValue>,
     ) -> Result<Option<InUse>, CommandError> {
-        if self.goal.includes_live_keys {
+        if self.goal.live_keys != LiveKeys::Skip {
             return Ok(None);
         }
         let now = Source::Revision(self.comparison.revision());
@@ -305,6 +348,7 @@ impl Planner<'_> {
     }
 
     async fn put(&mut self, source: KeyValue, current: Option<&KeyValue>) -> Result<Option<Step>, CommandError> {
+        let source = if self.goal.leases == Leases::Drop { KeyValue { lease: 0, ..source } } else { source };
         let has_ended_lease = source.lease != 0 && !self.is_live(source.lease).await?;
         self.check_lease(&source, has_ended_lease)?;
         let Sides { origin, target, .. } = self.goal.sides;

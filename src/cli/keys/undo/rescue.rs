@@ -18,14 +18,17 @@ use crate::{
     cli::{client::Client, keys::text::shown},
 };
 
-/// Saves each plan in a file, and returns the advice for the user. Returns `None` if a second revert can still work.
+/// Saves the values of each plan in a file, and returns the advice for the user. Returns `None` if a second revert can still work.
 pub(super) async fn rescue(client: &Client, plans: &mut [Plan<'_>]) -> Option<String> {
     let Source::Revision(revision) = plans.first()?.goal().sides.source else { return None };
-    let key = plans.iter().find_map(|plan| plan.largest.as_ref())?.key.clone();
-    let read = client.range(&RangeRequest { key, revision, count_only: true, ..Default::default() }).await;
-    read.err().filter(|error| error.is_compacted())?;
-    let mut advice = format!("Revision {revision} was compacted meanwhile.");
-    for plan in plans {
+    if !is_compacted(client, plans, revision).await {
+        return None;
+    }
+    let mut advice = format!("Revision {revision} was compacted meanwhile, so the revert cannot be repeated.");
+    if plans.iter().any(|plan| plan.count(Action::Delete) > 0) {
+        advice += "\nThe planned deletes are not saved: delete the keys that the plan lists yourself.";
+    }
+    for plan in plans.iter_mut().filter(|plan| plan.writes() > plan.count(Action::Delete)) {
         let target = plan.goal().sides.target;
         let name = shown(target.name());
         advice += &match save(plan) {
@@ -39,6 +42,13 @@ pub(super) async fn rescue(client: &Client, plans: &mut [Plan<'_>]) -> Option<St
         };
     }
     Some(advice)
+}
+
+/// Returns true if the store reports a revision as compacted. The read names a key that the user may read.
+pub(super) async fn is_compacted(client: &Client, plans: &[Plan<'_>], revision: i64) -> bool {
+    let Some(step) = plans.iter().find_map(|plan| plan.largest.as_ref()) else { return false };
+    let request = RangeRequest { key: step.key.clone(), revision, count_only: true, ..Default::default() };
+    client.range(&request).await.is_err_and(|error| error.is_compacted())
 }
 
 /// Writes the puts of a plan in the format of `revgate export`, to a file that only its owner can read.

@@ -5,7 +5,7 @@ use clap::Args;
 use super::{
     comparison::Sides,
     dialog::{DialogFlags, Job},
-    plan::{Goal, Leases},
+    plan::{Goal, Leases, LiveKeys},
     report::Purpose,
 };
 use crate::cli::{
@@ -54,8 +54,8 @@ impl RestoreFlags {
         deletes: bool,
     ) -> Result<(), CommandError> {
         let leases = if self.drop_ended_leases { Leases::DropEnded } else { Leases::SkipEnded };
-        let includes_live_keys = self.include_live_keys;
-        let goals = parts.iter().map(|&sides| Goal { sides, deletes, leases, includes_live_keys }).collect();
+        let live_keys = if self.include_live_keys { LiveKeys::Include } else { LiveKeys::Skip };
+        let goals = parts.iter().map(|&sides| Goal { sides, deletes, leases, live_keys }).collect();
         let guarded = parts.iter().map(|sides| sides.target).collect();
         self.dialog.run(client, Job { purpose, time, goals, guarded, revision: 0, in_steps: self.steps }).await
     }
