@@ -42,7 +42,7 @@ def fill(member, folder, keys, value_bytes):
 
 class Copies(Scenario):
     def copy_the_most_that_fits(self, limit, keys, value_bytes):
-        member = self.member(limit).run()
+        member = self.member(limit, f"--backup-url=file://{self.work}/backup").run()
         states = fill(member, "a/", keys, value_bytes)
         refused = refusal(transact, member, [{"copy": "a/", "to": "b/"}])
         self.assertEqual((refused.status, member.revision()), (TOO_LARGE, states[-1][0]))

@@ -55,6 +55,7 @@ async fn refuses_steps_that_are_ambiguous_and_names_the_reason() {
         (json!([{"copy": "a/", "to": "b/", "leases": "maybe"}]), "drop_ended"),
         (json!([{"copy": "a/", "to": "b/", "ttl": 5}]), "only a put"),
         (json!([{"copy": "k", "to": "l", "except": []}]), "is no folder"),
+        (json!([{"copy": "a/", "to": "b/", "except": ["x", "s", "s.t"]}]), "'s/' without its slash"),
         (json!([{"copy": "a/", "move": "a/", "to": "b/"}]), "a step is one of"),
         (json!([{"copy": "a/", "delete": "k", "to": "b/"}]), "a step is one of"),
         (json!([{"move": "a/", "to": "b/", "revision": 2}]), "only a copy has"),
@@ -69,6 +70,12 @@ async fn refuses_steps_that_are_ambiguous_and_names_the_reason() {
         let (status, problem) = run(&member, steps.clone()).await;
         assert!(status == 400 && problem["detail"].as_str().unwrap().contains(reason), "{steps}: {problem}");
     }
+    let guarded_by = |names: &[&str]| {
+        let conditions = Value::from_iter(names.iter().map(|key| json!({"key": key, "unchanged_since": revision})));
+        json!({"if": conditions, "do": [{"copy": "a/", "to": "a/", "revision": revision, "replace": true}]})
+    };
+    assert_eq!(send(&member, "", &guarded_by(&["a"])).await.0, 400);
+    assert_eq!(send(&member, "", &guarded_by(&["a", "a/"])).await.0, 200);
     assert_eq!(member.store().revision(), revision);
     let (status, result) = run(&member, json!([copy, {"put": "a/n", "value": ""}, {"put": "b0", "value": ""}])).await;
     assert_eq!((status, &result["results"][0]), (200, &json!({"created": 2, "updated": 0, "deleted": 0})));

@@ -16,7 +16,7 @@ use super::{
 const SEEDS: u64 = 4;
 const ROUNDS: usize = 500;
 const FOLDERS: [&str; 6] = ["a/", "a/s/", "b/", "b/s/", "full/", "secret/"];
-const NAMES: [&str; 4] = ["x", "y", "z", "s/x"];
+const NAMES: [&str; 5] = ["x", "y", "z", "s", "s/x"];
 /// The quota of `full/`.
 const FULL_KEYS_MAX: usize = 3;
 /// The permissions of the user `anna`.
@@ -116,7 +116,8 @@ impl Model {
             let used = copy.written().into_iter().chain(copy.revision.is_none().then_some(&*copy.source));
             let earlier = Vec::from_iter(copies[..index].iter().flat_map(Copy::written));
             let interferes = used.into_iter().any(|name| earlier.iter().any(|other| overlap(name, other)));
-            if interferes || (overlap(&copy.source, &copy.to) && !is_undo) {
+            let lacks_slash = condition.is_some_and(|(key, _)| [&copy.source, &copy.to].contains(&&format!("{key}/")));
+            if interferes || lacks_slash || (overlap(&copy.source, &copy.to) && !is_undo) {
                 return refused(400);
             }
         }
@@ -156,8 +157,11 @@ impl Model {
         refusals.extend((revision < self.compacted).then_some(410));
         refusals.extend(source.is_empty().then_some(404));
         refusals.extend((!existing.is_empty() && !copy.replace).then_some(412));
+        let excepts_no_key = copy.except.iter().flatten().any(|name| *name == "s")
+            && ![&source, &existing].iter().any(|entries| entries.contains_key("s"));
         for entries in [&mut source, &mut existing] {
             entries.retain(|name, _| !copy.except.iter().flatten().any(|excepted| covers(excepted, name)));
+            refusals.extend((excepts_no_key && entries.keys().any(|name| name.starts_with("s/"))).then_some(400));
         }
         let (mut created, mut updated) = (0, 0);
         for (name, Entry { value, lease, .. }) in source {
@@ -245,7 +249,7 @@ impl Run {
         let source = self.name(is_folder);
         let to = if revision.is_some() && self.random.bool() { source.clone() } else { self.name(is_folder) };
         let leases = self.random.choice([None, Some("keep"), Some("drop"), Some("drop_ended")]).unwrap();
-        let except = self.random.choose_multiple(NAMES.into_iter().chain(["s/", "s/a", "s"]), 2);
+        let except = self.random.choose_multiple(NAMES.into_iter().chain(["s/", "s/a"]), 2);
         let except = (is_folder && !is_move && self.random.bool()).then_some(except);
         let replace = self.random.u8(..5) > 0;
         Copy { source, to, is_move, replace, revision, leases: leases.filter(|_| !is_move), except }

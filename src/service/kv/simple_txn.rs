@@ -134,7 +134,9 @@ pub(crate) fn parse(
     let mut extension = Extension::default();
     let success: Result<_, _> =
         steps.into_iter().map(|step| step.request(&lease, &mut extension).map(operation)).collect();
-    Ok((TxnRequest { failure: compare.iter().map(explanation).collect(), success: success?, compare }, extension))
+    let request = TxnRequest { failure: compare.iter().map(explanation).collect(), success: success?, compare };
+    copy::check_guards(&request)?;
+    Ok((request, extension))
 }
 
 /// Returns the read of the first key of a condition, or of its first changed keys.

@@ -74,6 +74,7 @@ pub(super) fn of_error(error: &ApiError) -> Option<Error> {
         ApiError::SourceLeaseEnded(name) => Error::SourceLeaseEnded(cut(name)),
         ApiError::DestinationExists(name) => Error::DestinationExists(cut(name)),
         &ApiError::CopyTooLarge { keys, bytes } => Error::CopyTooLarge(Oversize { keys, bytes }),
+        ApiError::Malformed(text) => Error::Malformed(cut(text)),
         ApiError::FutureRevision => Error::FutureRevision(true),
         _ => return None,
     })
@@ -93,6 +94,7 @@ impl Receipt {
             Error::SourceLeaseEnded(name) => ApiError::SourceLeaseEnded(name),
             Error::DestinationExists(name) => ApiError::DestinationExists(name),
             Error::CopyTooLarge(Oversize { keys, bytes }) => ApiError::CopyTooLarge { keys, bytes },
+            Error::Malformed(text) => ApiError::Malformed(text),
             Error::FutureRevision(_) => ApiError::FutureRevision,
         })
     }

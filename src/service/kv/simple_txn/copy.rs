@@ -1,10 +1,15 @@
 //! The steps `copy` and `move`.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 use serde::Deserialize;
 
 use super::{Step, quoted, range};
-use crate::base::proto::revgatepb::{CopyRequest, copy_request};
+use crate::base::proto::{
+    etcdserverpb::TxnRequest,
+    revgatepb::{CopyRequest, copy_request},
+};
 
 /// The treatment of source keys that have a lease.
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -56,6 +61,19 @@ impl Step {
         let mut copy = CopyRequest { source, destination, revision, replace, is_move, leases, ..Default::default() };
         copy.set_except(self.except.into_iter().flatten().map(Bytes::from).collect());
         Ok(copy)
+    }
+}
+
+/// Fails if `unchanged_since` names a copied folder only without its slash. That is a key, and guards nothing.
+pub(super) fn check_guards(request: &TxnRequest) -> Result<(), String> {
+    let guards = request.compare.iter().filter(|compare| compare.is_unchanged_since());
+    let guarded: HashSet<&[u8]> = guards.map(|compare| &compare.key[..]).collect();
+    let mut names = request.copies().flat_map(|copy| [&copy.source[..], &copy.destination[..]]);
+    let lacks_slash =
+        |name: &&[u8]| name.strip_suffix(b"/").is_some_and(|key| guarded.contains(key) && !guarded.contains(name));
+    match names.find(lacks_slash) {
+        Some(folder) => Err(format!("unchanged_since names the folder {} without its slash: add it", quoted(folder))),
+        None => Ok(()),
     }
 }
 

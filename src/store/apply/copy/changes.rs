@@ -4,6 +4,7 @@ use std::{collections::VecDeque, ops::ControlFlow};
 
 use bytes::Bytes;
 
+use super::missing_slash::Namesakes;
 use crate::{
     base::{
         error::{ApiError, shown_name},
@@ -66,12 +67,16 @@ impl Comparison<'_> {
         if !copy.replace && destination.next_name().is_some() {
             return Err(ApiError::DestinationExists(shown_name(&copy.destination)).into());
         }
-        let mut read_keys = 0;
+        let (mut read_keys, mut namesakes) = (0, Namesakes::of(copy));
         while let Some(name) = [source.next_name(), destination.next_name()].into_iter().flatten().min() {
             let (original, existing) = (source.take_if(&name)?, destination.take_if(&name)?);
             read_keys += 1;
+            if copy.is_excepted(&name) {
+                namesakes.found(&name);
+                continue;
+            }
+            namesakes.check(&name)?;
             match (original, existing) {
-                _ if copy.is_excepted(&name) => {}
                 (Some(original), existing) => self.visit_key(&name, original, existing, visit)?,
                 (None, Some(surplus)) => visit(Change::DeleteSurplus(surplus.key))?,
                 (None, None) => {}

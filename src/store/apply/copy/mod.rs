@@ -5,6 +5,7 @@
 
 mod changes;
 mod limits;
+mod missing_slash;
 #[cfg(test)]
 mod tests;
 
