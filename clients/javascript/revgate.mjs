@@ -435,10 +435,14 @@ class Cluster {
   }
 
   /** @param {string} key @param {Rules} [rules] @returns {Promise<Entry | undefined>} */
-  get(key, rules) {
-    return this.send(pathOf("/kv", { key, meta: true }), {}, rules).catch((error) => {
+  async get(key, rules) {
+    const entry = await this.send(pathOf("/kv", { key, meta: true }), {}, rules).catch((error) => {
       if (!isRefused(error, "not_found")) throw error;
     });
+    // The entries of lists and writes have neither field.
+    delete entry?.time;
+    delete entry?.user;
+    return entry;
   }
 
   /**
