@@ -1,4 +1,4 @@
-// Settings that reload themselves: follows all keys that begin with "settings/", and prints them after each change.
+// Settings that reload themselves: follows all keys that begin with "settings/", and prints them when they have changed.
 //
 //     node settings.mjs
 import { Client } from "../clients/javascript/revgate.mjs"; // After `npm install`: from "revgate".

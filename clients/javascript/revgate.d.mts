@@ -8,6 +8,31 @@ export type Entry = {
     version: number;
     lease?: string;
 };
+export type Selection = {
+    keys?: Names;
+    match?: Names;
+};
+export type ReadOptions = {
+    revision?: number;
+    stale?: boolean;
+};
+export type CopyOptions = {
+    replace?: boolean;
+    revision?: number;
+    leases?: "keep" | "drop" | "drop_ended";
+    except?: string[];
+};
+export type Copied = {
+    revision: number;
+    created: number;
+    updated: number;
+    deleted: number;
+};
+export type Tls = {
+    ca?: Value | Value[];
+    cert?: Value;
+    key?: Value;
+};
 export type WriteOptions = {
     idempotencyKey?: string;
 };
@@ -43,14 +68,10 @@ export type Step = {
     move: string;
     to: string;
     replace?: boolean;
-} | {
+} | ({
     copy: string;
     to: string;
-    replace?: boolean;
-    revision?: number;
-    leases?: "keep" | "drop" | "drop_ended";
-    except?: string[];
-};
+} & CopyOptions);
 export type Committed = {
     revision: number;
     results: (Partial<Entry & {
@@ -59,6 +80,19 @@ export type Committed = {
         deleted: number;
         omitted: true;
     }> | null)[];
+};
+export type Version = ({
+    type: "put";
+} & Entry) | ({
+    type: "delete";
+    key: string;
+    revision: number;
+} & Partial<Entry>);
+export type Change = Version & {
+    time?: string;
+    user?: string;
+    prev?: Entry;
+    more: boolean;
 };
 export type State = {
     /**
@@ -115,7 +149,7 @@ export declare class Client {
     #private;
     /**
      * @param {string | string[]} endpoints URL of a proxy, or those of the members, also separated by commas.
-     * @param {{user?: string, password?: string, token?: string, tokenFile?: string, timeout?: number}} options
+     * @param {{user?: string, password?: string, token?: string, tokenFile?: string, timeout?: number, tls?: Tls}} options
      */
     constructor(endpoints: string | string[], options?: {
         user?: string;
@@ -123,14 +157,15 @@ export declare class Client {
         token?: string;
         tokenFile?: string;
         timeout?: number;
+        tls?: Tls;
     });
     /**
      * Returns a token that the store accepts, for the option `token` of a later client. It is empty without a login.
      * @returns {Promise<string>}
      */
     token(): Promise<string>;
-    /** @param {string} key @returns {Promise<Entry | undefined>} */
-    get(key: string): Promise<Entry | undefined>;
+    /** @param {string} key @param {ReadOptions} options @returns {Promise<Entry | undefined>} */
+    get(key: string, options?: ReadOptions): Promise<Entry | undefined>;
     /** Returns the revision. @param {string} key @param {Value} value @param {PutOptions} options */
     put(key: string, value: Value, options?: PutOptions): Promise<number>;
     /** Returns true if the key existed. @param {string} key @param {WriteOptions & {ifRevision?: number}} options */
@@ -145,11 +180,42 @@ export declare class Client {
     update(key: string, change: (old: Value | undefined) => Value | Promise<Value>, options?: {
         ttl?: number;
     }): Promise<Entry>;
-    /** @param {string} prefix @returns {Promise<{entries: Entry[], revision: number}>} */
-    list(prefix: string): Promise<{
+    /**
+     * Returns the entries at one revision. With `limit`, the result has `next` if more may follow: pass it to the next call.
+     * @param {Names} prefix @param {Selection & ReadOptions & {limit?: number, next?: string}} options
+     * @returns {Promise<{entries: Entry[], revision: number, next?: string}>}
+     */
+    list(prefix: Names, options?: Selection & ReadOptions & {
+        limit?: number;
+        next?: string;
+    }): Promise<{
         entries: Entry[];
         revision: number;
+        next?: string;
     }>;
+    /**
+     * Returns the versions and deletions of a key that are not compacted, newest first.
+     * @param {string} key @param {{limit?: number, stale?: boolean}} options @returns {Promise<Change[]>}
+     */
+    history(key: string, options?: {
+        limit?: number;
+        stale?: boolean;
+    }): Promise<Change[]>;
+    /**
+     * Copies a key, or a folder with its slash, in one revision.
+     * @param {string} source @param {string} to @param {CopyOptions & WriteOptions & {conditions?: Condition[]}} options
+     */
+    copy(source: string, to: string, options?: CopyOptions & WriteOptions & {
+        conditions?: Condition[];
+    }): Promise<Copied>;
+    /**
+     * Renames a key, or a folder with its slash, in one revision.
+     * @param {string} source @param {string} to @param {WriteOptions & {replace?: boolean, conditions?: Condition[]}} options
+     */
+    move(source: string, to: string, options?: WriteOptions & {
+        replace?: boolean;
+        conditions?: Condition[];
+    }): Promise<Copied>;
     /** @param {Step[]} steps @param {Condition[]} conditions @param {WriteOptions} options @returns {Promise<Committed>} */
     transaction(steps: Step[], conditions?: Condition[], options?: WriteOptions): Promise<Committed>;
     /**
@@ -160,16 +226,24 @@ export declare class Client {
         ttl?: number;
     }): Promise<number | bigint>;
     /**
-     * Yields a state after each change, and whenever the state becomes stale or current. Throws if access is refused.
+     * Yields the newest state whenever it has changed, or has become stale or current. Throws if access is refused.
      * The state has the `keys`, and those keys of each prefix whose further name fits a pattern in `match`, if given.
-     * @param {Names} prefix @param {{keys?: Names, match?: Names, signal?: AbortSignal}} options
-     * @returns {AsyncGenerator<State>}
+     * @param {Names} prefix @param {Selection & {signal?: AbortSignal}} options @returns {AsyncGenerator<State>}
      */
-    mirror(prefix: Names, options?: {
-        keys?: Names;
-        match?: Names;
+    mirror(prefix: Names, options?: Selection & {
         signal?: AbortSignal;
     }): AsyncGenerator<State>;
+    /**
+     * Yields every change after `since`, once and in order. Throws if access is refused, or if changes are lost.
+     * @param {Names} prefix @param {Selection & {since?: number, prev?: boolean, stale?: boolean, signal?: AbortSignal}} options
+     * @returns {AsyncGenerator<Change>}
+     */
+    watch(prefix: Names, options?: Selection & {
+        since?: number;
+        prev?: boolean;
+        stale?: boolean;
+        signal?: AbortSignal;
+    }): AsyncGenerator<Change>;
     /** Writes a key, and keeps it alive. @param {string} key @param {Value} value @param {{ttl?: number}} options */
     hold(key: string, value: Value, options?: {
         ttl?: number;
@@ -189,17 +263,64 @@ export declare class Client {
  * Like `Client.mirror`, but retries after every error, and calls `login` whenever the server asks for a login.
  * @param {string | string[]} endpoints A ws:// or wss:// endpoint selects a WebSocket, as the option `socket` does.
  * @param {Names} folder
- * @param {{keys?: Names, match?: Names, login?: () => Login | Promise<Login>, signal?: AbortSignal, socket?: boolean}} options
+ * @param {Selection & {login?: () => Login | Promise<Login>, signal?: AbortSignal, socket?: boolean, tls?: Tls}} options
  * @returns {AsyncGenerator<State>}
  */
-export declare function mirror(endpoints: string | string[], folder: Names, { keys, match, login, signal, socket }?: {
-    keys?: Names;
-    match?: Names;
+export declare function mirror(endpoints: string | string[], folder: Names, { keys, match, login, signal, socket, tls }?: Selection & {
     login?: () => Login | Promise<Login>;
     signal?: AbortSignal;
     socket?: boolean;
+    tls?: Tls;
 }): AsyncGenerator<State>;
-export type Attempt = (url: string, token: string, signal: AbortSignal) => Promise<any>;
+export type Turns = {
+    /**
+     * Resolves at the end of the last turn in the queue.
+     */
+    last: Promise<void>;
+    calls: number;
+    /**
+     * The end of the last turn without a conflict or an outage.
+     */
+    advancedAt: number;
+    /**
+     * The last conflict or outage since then.
+     */
+    failure?: RevgateError;
+};
+/** The current token. Concurrent calls share one login. */
+declare class Tokens {
+    obtain: ((url: string) => Promise<string>) | undefined;
+    current: Promise<string> | undefined;
+    /** True for a token file, which may be replaced a moment after its token has expired. */
+    mayRecover: boolean;
+    /** The result of `current`, once it has one. It saves each request a timer. @type {string | undefined} */
+    known: string | undefined;
+    /** @param {(url: string) => Promise<string>} [obtain] @param {string} [first] */
+    constructor(obtain?: (url: string) => Promise<string>, first?: string);
+    /** @param {string} url */
+    get(url: string): Promise<string>;
+    /** Discards a token that the server has refused. Returns true if another may work. @param {Promise<string>} token */
+    discard(token: Promise<string>): boolean;
+    /** Returns true if an error ends work that has been running, such as renewals. @param {unknown} error */
+    isFinal(error: unknown): boolean;
+}
+export type HttpRequest = {
+    method?: string;
+    headers: Record<string, string>;
+    body?: string;
+    /**
+     * True for a watch without a login of its own, which a cookie may authorize.
+     */
+    allowsCookies?: boolean;
+    /**
+     * Gets the body of a successful response in parts. It must not throw.
+     */
+    onText?: (text: string) => void;
+};
+export type HttpResponse = {
+    status: number;
+    text: string;
+};
 export type Exchange = {
     method?: string;
     body?: string;
@@ -207,6 +328,34 @@ export type Exchange = {
     idempotencyKey?: string;
     field?: string;
 };
+/** Sends single requests to revgate's API, and opens its WebSockets. */
+declare class Network {
+    #private;
+    /** @param {string[]} urls @param {Tls} [tls] */
+    constructor(urls: string[], tls?: Tls);
+    /**
+     * Sends one request, and returns its JSON. A response without `field` does not come from revgate.
+     * @param {string} url @param {string} path @param {string} token @param {Limit} limit @param {Exchange} request
+     */
+    exchange(url: string, path: string, token: string, limit: Limit, { method, body, ifRevision, idempotencyKey, field }?: Exchange): Promise<any>;
+    /**
+     * Passes a streamed response to `onText` until its end.
+     * @param {string} url @param {string} path @param {string} token @param {Limit} limit
+     * @param {Pick<HttpRequest, "allowsCookies" | "onText">} request
+     */
+    stream(url: string, path: string, token: string, limit: Limit, request: Pick<HttpRequest, "allowsCookies" | "onText">): Promise<void>;
+    /**
+     * Opens a WebSocket. Firefox delays each one longer after each failed handshake, by up to a minute. After a failure,
+     * a page therefore first asks over HTTP if a member is there.
+     * @param {string} url @param {string} path @param {string} token @param {Limit} limit
+     */
+    connect(url: string, path: string, token: string, limit: Limit): Promise<WebSocket>;
+    /** Makes the next request use a new connection. What has ended one connection has probably ended the idle ones. @param {string} url */
+    distrust(url: string): void;
+    /** Resolves after the runtime has delivered what has arrived on its connections. */
+    poll(): Promise<any>;
+}
+export type Attempt = (url: string, token: string, limit: Limit) => Promise<any>;
 export type Rules = {
     isRead?: boolean;
     /**
@@ -222,6 +371,10 @@ export type Rules = {
      */
     isUrgent?: boolean;
     /**
+     * True for a request for a lock, whose silence says nothing about the connection.
+     */
+    mayWait?: boolean;
+    /**
      * Runs before each attempt, and writes nothing.
      */
     prepare?: Attempt;
@@ -231,6 +384,15 @@ export type Rules = {
      */
     shareMs?: number;
     signal?: AbortSignal;
+};
+export type Access = {
+    endpoints: () => string[];
+    network: Network;
+    tokens: Tokens;
+};
+export type StreamOptions = {
+    socket?: boolean;
+    isStrict?: boolean;
 };
 export type Held = {
     /**
@@ -263,3 +425,18 @@ export type Lock = {
     transaction: Client["transaction"];
     release: () => Promise<void>;
 };
+/** Ends one action. An `AbortSignal` is costly for a short request, so it exists only on demand. */
+declare class Limit {
+    #private;
+    isAborted: boolean;
+    /** True if a part of a response has arrived since the last check. */
+    isReceiving: boolean;
+    /** @type {(() => void) | undefined} */
+    onAbort: (() => void) | undefined;
+    /** @param {(reason: unknown) => void} reject */
+    constructor(reject: (reason: unknown) => void);
+    get signal(): AbortSignal;
+    /** @param {unknown} reason */
+    abort(reason: unknown): void;
+}
+export {};

@@ -9,13 +9,21 @@
  * @typedef {string | Uint8Array} Value Text, or bytes if the value is not UTF-8.
  * @typedef {string | string[]} Names
  * @typedef {{key: string, value: Value, revision: number, created: number, version: number, lease?: string}} Entry
+ * @typedef {{keys?: Names, match?: Names}} Selection Single keys beside the prefixes, and patterns for the names after a prefix.
+ * @typedef {{revision?: number, stale?: boolean}} ReadOptions With `stale`, a member responds without asking the leader.
+ * @typedef {{replace?: boolean, revision?: number, leases?: "keep" | "drop" | "drop_ended", except?: string[]}} CopyOptions
+ * @typedef {{revision: number, created: number, updated: number, deleted: number}} Copied The counts are keys of the destination.
+ * @typedef {{ca?: Value | Value[], cert?: Value, key?: Value}} Tls The contents of PEM files.
  * @typedef {{idempotencyKey?: string}} WriteOptions Calls with the same key take effect once, and get the same result.
  * @typedef {WriteOptions & {ifRevision?: number, ttl?: number}} PutOptions With `ifRevision: 0`, the key must not exist.
  * @typedef {{key: string} & ({revision: number} | {value: Value} | {exists: boolean} | {unchanged_since: number})} Condition
  * @typedef {{put: string, value: Value, ttl?: number, lease?: string} | {delete: string} | {get: string}
  *   | {add: string, value: number | bigint, ttl?: number} | {move: string, to: string, replace?: boolean}
- *   | {copy: string, to: string, replace?: boolean, revision?: number, leases?: "keep" | "drop" | "drop_ended", except?: string[]}} Step
+ *   | ({copy: string, to: string} & CopyOptions)} Step
  * @typedef {{revision: number, results: (Partial<Entry & {keys: Entry[], updated: number, deleted: number, omitted: true}> | null)[]}} Committed
+ *
+ * @typedef {({type: "put"} & Entry) | ({type: "delete", key: string, revision: number} & Partial<Entry>)} Version
+ * @typedef {Version & {time?: string, user?: string, prev?: Entry, more: boolean}} Change With `more`, the revision has further changes.
  *
  * @typedef {object} State
  * @property {ReadonlyMap<string, Value>} keys The folder at `revision`. Both maps change when you take the next state.
@@ -32,11 +40,25 @@ const IS_BROWSER = !globalThis.process?.versions?.node;
 const SILENCE_MS = 4000;
 /** Chromium delays a handshake by up to 5 s if many are pending or have failed. */
 const HANDSHAKE_MS = 10_000;
-/** A WebSocket has no flow control. With this many unread messages, the mirror closes it and resumes later. */
-const UNREAD_MAX = 10_000;
+/** A mirror or a watch checks its connection at this interval. */
+const TICK_MS = 250;
+/** Without a tick or a message for this time, the program was blocked or paused. A background tab has only the messages. */
+const STALL_MS = IS_BROWSER ? 2000 : 2 * TICK_MS;
+/** A mirror holds a state back for at most this time while it catches up, and then sets `stale`. */
+const CATCH_UP_MS = 1000;
+/** If this much text has waited for a mirror, more may wait on the way. A browser delivers one message at a time. */
+const BACKLOG_CHARS = IS_BROWSER ? 1 : 16 << 10;
+/** With this much unread text, a watch closes its connection and resumes later, because a WebSocket has no flow control. */
+const UNREAD_CHARS_MAX = 4 << 20;
+/** No response or line of a member is this long. */
+const TEXT_CHARS_MAX = 256 << 20;
+/** Node.js closes a connection that is idle for this time, before a NAT or a proxy forgets it. */
+const IDLE_MS = 5000;
+/** The server's limit for a page of a list. */
+const PAGE_KEYS_MAX = 10_000;
 /** After this silence, a read precedes a write without a key, so that a dead member does not make the outcome unknown. */
 const PROBE_AFTER_MS = 20;
-/** Time for the first attempt of a write with a key, however long the timeout is. */
+/** Time for the first attempt of a request that can be repeated, however long the timeout is. */
 const ATTEMPT_MS_MAX = 5000;
 /** The longest time for which the store records the result of an idempotency key. */
 const RECORD_MS_MAX = 600_000;
@@ -55,6 +77,10 @@ const CLOSE_KEEPING = 4307;
 const EXPIRED = { code: "expired", detail: "the store may have forgotten the idempotency key, so the write is not repeated" };
 const SOCKET_FAILED = "the WebSocket has failed: the server is unreachable, or refuses this origin";
 const FOREIGN_RESPONSE = "the response is not one of revgate's API";
+const SILENT = "the server is silent";
+const BEHIND = "the mirror is catching up";
+/** The reason with which a stream leaves a sound connection. */
+const RECONNECT = Symbol("reconnect");
 
 export class RevgateError extends Error {
   /** @param {Problem} problem */
@@ -86,15 +112,19 @@ export class OutcomeUnknown extends RevgateError {
 
 export class Client {
   #cluster;
+  #updates;
 
   /**
    * @param {string | string[]} endpoints URL of a proxy, or those of the members, also separated by commas.
-   * @param {{user?: string, password?: string, token?: string, tokenFile?: string, timeout?: number}} options
+   * @param {{user?: string, password?: string, token?: string, tokenFile?: string, timeout?: number, tls?: Tls}} options
    */
   constructor(endpoints, options = {}) {
-    const { timeout = 10 } = checkOptions(options, "user", "password", "token", "tokenFile", "timeout");
+    const { timeout = 10, tls } = checkOptions(options, "user", "password", "token", "tokenFile", "timeout", "tls");
     const timeoutMs = milliseconds("timeout", timeout);
-    this.#cluster = new Cluster(parseEndpoints(endpoints), tokensFor(options, timeoutMs), timeoutMs);
+    const urls = parseEndpoints(endpoints);
+    const network = new Network(urls, tls);
+    this.#cluster = new Cluster(urls, network, tokensFor(options, network, timeoutMs), timeoutMs);
+    this.#updates = new Updates(this.#cluster);
   }
 
   /**
@@ -102,12 +132,12 @@ export class Client {
    * @returns {Promise<string>}
    */
   async token() {
-    return (await this.#cluster.queued(probe, { isRead: true })).token;
+    return (await this.#cluster.queued(this.#cluster.probe, { isRead: true })).token;
   }
 
-  /** @param {string} key @returns {Promise<Entry | undefined>} */
-  async get(key) {
-    return this.#cluster.get(key);
+  /** @param {string} key @param {ReadOptions} options @returns {Promise<Entry | undefined>} */
+  async get(key, options = {}) {
+    return this.#cluster.get(key, readQuery(checkOptions(options, "revision", "stale")));
   }
 
   /** Returns the revision. @param {string} key @param {Value} value @param {PutOptions} options */
@@ -129,23 +159,55 @@ export class Client {
    */
   async update(key, change, options = {}) {
     const { ttl } = checkOptions(options, "ttl");
-    return this.#repeatAfter("changed", async () => {
-      const old = await this.get(key);
-      const value = checkValue(await change(old?.value));
-      const guarded = { ifRevision: old?.revision ?? 0, ttl, lease: ttl === undefined ? old?.lease : undefined };
-      const { revision, lease } = await this.#cluster.write(key, value, guarded);
-      const [created, version] = old ? [old.created, old.version + 1] : [revision, 1];
-      return { key, value, revision, created, version, ...(lease && { lease }) };
-    });
+    return this.#updates.run(checkKey(key), change, ttl);
   }
 
-  /** @param {string} prefix @returns {Promise<{entries: Entry[], revision: number}>} */
-  async list(prefix) {
-    return this.#repeatAfter("compacted", async () => {
-      const pages = [await this.#cluster.send(pathOf("/kv", { prefix }))];
-      while (pages.at(-1).next) pages.push(await this.#cluster.send(`/kv${pages.at(-1).next}`));
-      return { entries: pages.flatMap((page) => page.keys), revision: pages[0].revision };
-    });
+  /**
+   * Returns the entries at one revision. With `limit`, the result has `next` if more may follow: pass it to the next call.
+   * @param {Names} prefix @param {Selection & ReadOptions & {limit?: number, next?: string}} options
+   * @returns {Promise<{entries: Entry[], revision: number, next?: string}>}
+   */
+  async list(prefix, options = {}) {
+    const { revision, limit, next } = checkOptions(options, "keys", "match", "revision", "limit", "next", "stale");
+    const path = selectionPath(prefix, options) + readQuery(options);
+    const read = () => readPages(this.#cluster, path, "keys", limit, next === undefined ? next : checkName("next", next));
+    const { items, ...position } = await (revision || next ? read() : this.#repeatAfterCompaction(read));
+    return { entries: items, ...position };
+  }
+
+  /**
+   * Returns the versions and deletions of a key that are not compacted, newest first.
+   * @param {string} key @param {{limit?: number}} options @returns {Promise<Change[]>}
+   */
+  async history(key, options = {}) {
+    const { limit } = checkOptions(options, "limit");
+    const path = pathOf("/kv", { key, history: true });
+    try {
+      const { items } = await this.#repeatAfterCompaction(() => readPages(this.#cluster, path, "history", limit));
+      return items.map(({ deleted, ...version }) => ({ type: deleted ? "delete" : "put", ...version, more: false }));
+    } catch (error) {
+      if (isRefused(error, "not_found")) return [];
+      throw error;
+    }
+  }
+
+  /**
+   * Copies a key, or a folder with its slash, in one revision.
+   * @param {string} source @param {string} to @param {CopyOptions & WriteOptions & {conditions?: Condition[]}} options
+   */
+  async copy(source, to, options = {}) {
+    const { replace, revision, leases, except } = checkOptions(options, "replace", "revision", "leases", "except", "conditions", "idempotencyKey");
+    if (revision !== undefined) checkInteger("revision", revision, 1);
+    return this.#transfer({ copy: checkName("source", source), to, replace, revision, leases, except }, options);
+  }
+
+  /**
+   * Renames a key, or a folder with its slash, in one revision.
+   * @param {string} source @param {string} to @param {WriteOptions & {replace?: boolean, conditions?: Condition[]}} options
+   */
+  async move(source, to, options = {}) {
+    const { replace } = checkOptions(options, "replace", "conditions", "idempotencyKey");
+    return this.#transfer({ move: checkName("source", source), to, replace }, options);
   }
 
   /** @param {Step[]} steps @param {Condition[]} conditions @param {WriteOptions} options @returns {Promise<Committed>} */
@@ -165,15 +227,25 @@ export class Client {
   }
 
   /**
-   * Yields a state after each change, and whenever the state becomes stale or current. Throws if access is refused.
+   * Yields the newest state whenever it has changed, or has become stale or current. Throws if access is refused.
    * The state has the `keys`, and those keys of each prefix whose further name fits a pattern in `match`, if given.
-   * @param {Names} prefix @param {{keys?: Names, match?: Names, signal?: AbortSignal}} options
-   * @returns {AsyncGenerator<State>}
+   * @param {Names} prefix @param {Selection & {signal?: AbortSignal}} options @returns {AsyncGenerator<State>}
    */
   mirror(prefix, options = {}) {
-    const { keys, match, signal } = checkOptions(options, "keys", "match", "signal");
-    const rules = { signal, socket: IS_BROWSER, isStrict: true };
-    return follow(this.#cluster.endpoints(), { prefix, key: keys, match }, this.#cluster, rules);
+    const { signal } = checkOptions(options, "keys", "match", "signal");
+    return new Feed(new Mirror(this.#cluster, selectionPath(prefix, options), { isStrict: true }), signal);
+  }
+
+  /**
+   * Yields every change after `since`, once and in order. Throws if access is refused, or if changes are lost.
+   * @param {Names} prefix @param {Selection & {since?: number, prev?: boolean, stale?: boolean, signal?: AbortSignal}} options
+   * @returns {AsyncGenerator<Change>}
+   */
+  watch(prefix, options = {}) {
+    const { since, prev, stale, signal } = checkOptions(options, "keys", "match", "since", "prev", "stale", "signal");
+    if (since !== undefined) checkInteger("since", since, 0);
+    const path = selectionPath(prefix, options) + switchQuery("prev", prev);
+    return new Feed(new Watch(this.#cluster, path, since, switchQuery("stale", stale)), signal);
   }
 
   /** Writes a key, and keeps it alive. @param {string} key @param {Value} value @param {{ttl?: number}} options */
@@ -193,14 +265,25 @@ export class Client {
     return keepLock(this.#cluster, await acquire(this.#cluster, name, { holder, ttl, waitMs, signal }));
   }
 
-  /** @template T @param {string} code @param {() => Promise<T>} action */
-  async #repeatAfter(code, action) {
+  /**
+   * @param {Step & {to: string}} step @param {WriteOptions & {conditions?: Condition[]}} options
+   * @returns {Promise<Copied>}
+   */
+  async #transfer(step, { conditions = [], idempotencyKey }) {
+    checkName("to", step.to);
+    const { revision, results } = await this.#cluster.commit([step], conditions, { idempotencyKey });
+    const { created = 0, updated = 0, deleted = 0 } = results[0] ?? {};
+    return { revision, created, updated, deleted };
+  }
+
+  /** @template T @param {() => Promise<T>} read */
+  async #repeatAfterCompaction(read) {
     const deadline = now() + this.#cluster.timeoutMs;
     for (let failures = 0; ; failures++) {
       try {
-        return await action();
+        return await read();
       } catch (error) {
-        if (!isRefused(error, code) || now() >= deadline) throw error;
+        if (!isRefused(error, "compacted") || now() >= deadline) throw error;
       }
       await backOff(5, failures, 500);
     }
@@ -211,24 +294,142 @@ export class Client {
  * Like `Client.mirror`, but retries after every error, and calls `login` whenever the server asks for a login.
  * @param {string | string[]} endpoints A ws:// or wss:// endpoint selects a WebSocket, as the option `socket` does.
  * @param {Names} folder
- * @param {{keys?: Names, match?: Names, login?: () => Login | Promise<Login>, signal?: AbortSignal, socket?: boolean}} options
+ * @param {Selection & {login?: () => Login | Promise<Login>, signal?: AbortSignal, socket?: boolean, tls?: Tls}} options
  * @returns {AsyncGenerator<State>}
  */
-export async function* mirror(endpoints, folder, { keys, match, login, signal, socket } = {}) {
+export function mirror(endpoints, folder, { keys, match, login, signal, socket = false, tls } = {}) {
   const urls = [endpoints].flat().map((url) => url.replace(/\/$/, ""));
-  const tokens = new Tokens(login && (async (url) => logIn(url, await login(), SILENCE_MS, signal)), "");
-  yield* follow(urls, { prefix: folder, key: keys, match }, { tokens, sockets: new Sockets() }, { signal, socket });
+  const network = new Network(urls, tls);
+  const tokens = new Tokens(login && (async (url) => logIn(network, url, await login(), SILENCE_MS, signal)), "");
+  const access = { endpoints: () => urls, network, tokens };
+  return new Feed(new Mirror(access, selectionPath(folder, { keys, match }), { socket }), signal);
+}
+
+/**
+ * Reads up to `limit` items of a list or a history. `next` is the token of a page.
+ * @param {Cluster} cluster @param {string} path @param {"keys" | "history"} field @param {number} [limit] @param {string} [next]
+ * @returns {Promise<{items: any[], revision: number, next?: string}>}
+ */
+async function readPages(cluster, path, field, limit, next) {
+  const wanted = limit === undefined ? Infinity : checkInteger("limit", limit, 1);
+  const items = [];
+  for (;;) {
+    const position = next ? `&continue=${encodeURIComponent(next)}` : "";
+    const page = await cluster.send(`${path}&limit=${Math.min(wanted - items.length, PAGE_KEYS_MAX)}${position}`, { field });
+    items.push(...page[field]);
+    next = new URLSearchParams(page.next).get("continue") ?? undefined;
+    if (!next) return { items, revision: page.revision };
+    if (items.length >= wanted) return { items, revision: page.revision, next };
+  }
+}
+
+/**
+ * @typedef {object} Turns The updates of one key.
+ * @property {Promise<void>} last Resolves at the end of the last turn in the queue.
+ * @property {number} calls
+ * @property {number} advancedAt The end of the last turn without a conflict or an outage.
+ * @property {RevgateError} [failure] The last conflict or outage since then.
+ */
+
+/** Runs the updates of a client. Those of one key take turns, or all but one would conflict in each round. */
+class Updates {
+  /** @type {Map<string, Turns>} */
+  #keys = new Map();
+  #cluster;
+
+  /** @param {Cluster} cluster */
+  constructor(cluster) {
+    this.#cluster = cluster;
+  }
+
+  /** @param {string} key @param {(old: Value | undefined) => Value | Promise<Value>} change @param {number} [ttl] */
+  async run(key, change, ttl) {
+    const turns = this.#keys.get(key) ?? { last: Promise.resolve(), calls: 0, advancedAt: 0 };
+    this.#keys.set(key, turns);
+    turns.calls++;
+    try {
+      return await this.#repeat(turns, (endTurn) => this.#attempt(key, change, ttl, endTurn));
+    } finally {
+      if (--turns.calls === 0) this.#keys.delete(key);
+    }
+  }
+
+  /** @param {Turns} turns @param {(endTurn: () => void) => Promise<Entry>} attempt */
+  async #repeat(turns, attempt) {
+    let deadline = now() + this.#cluster.timeoutMs;
+    for (let conflicts = 0; ; conflicts++) {
+      const queuedAt = now();
+      const endTurn = await takeTurn(turns);
+      // The wait does not count for as long as other updates have made progress.
+      deadline += Math.max(turns.advancedAt - queuedAt, 0);
+      const { failure } = turns;
+      if (failure && now() >= deadline) {
+        endTurn(failure);
+        throw new Refused(failure);
+      }
+      try {
+        return await attempt(endTurn);
+      } catch (error) {
+        const isConflict = isRefused(error, "changed");
+        if (error instanceof RevgateError && (isConflict || isTemporary(error))) endTurn(error);
+        if (!isConflict || now() >= deadline) throw error;
+      } finally {
+        endTurn();
+      }
+      await backOff(5, conflicts, 500);
+    }
+  }
+
+  /**
+   * @param {string} key @param {(old: Value | undefined) => Value | Promise<Value>} change @param {number | undefined} ttl
+   * @param {() => void} endTurn @returns {Promise<Entry>}
+   */
+  async #attempt(key, change, ttl, endTurn) {
+    const old = await this.#cluster.get(key);
+    const changed = change(old?.value);
+    // A `change` that hangs must not stop the other updates. The condition keeps its late write safe.
+    const timer = startTimer(endTurn, this.#cluster.timeoutMs);
+    const value = checkValue(await Promise.resolve(changed).finally(() => clearTimeout(timer)));
+    const guarded = { ifRevision: old?.revision ?? 0, ttl, lease: ttl === undefined ? old?.lease : undefined };
+    const { revision, lease } = await this.#cluster.write(key, value, guarded);
+    const [created, version] = old ? [old.created, old.version + 1] : [revision, 1];
+    return { key, value, revision, created, version, ...(lease && { lease }) };
+  }
+}
+
+/**
+ * Waits for the earlier turns. Returns a function whose first call ends this turn.
+ * @param {Turns} turns @returns {Promise<(failure?: RevgateError) => void>}
+ */
+async function takeTurn(turns) {
+  const earlier = turns.last;
+  /** @type {(() => void) | undefined} */
+  let pass;
+  turns.last = new Promise((resolve) => {
+    pass = resolve;
+  });
+  await earlier;
+  return (failure) => {
+    if (!pass) return;
+    turns.failure = failure;
+    if (!failure) turns.advancedAt = now();
+    pass();
+    pass = undefined;
+  };
 }
 
 /** The current token. Concurrent calls share one login. */
 class Tokens {
   /** True for a token file, which may be replaced a moment after its token has expired. */
   mayRecover = false;
+  /** The result of `current`, once it has one. It saves each request a timer. @type {string | undefined} */
+  known;
 
   /** @param {(url: string) => Promise<string>} [obtain] @param {string} [first] */
   constructor(obtain, first) {
     this.obtain = obtain;
     this.current = first === undefined ? undefined : Promise.resolve(first);
+    this.known = first;
   }
 
   /** @param {string} url */
@@ -236,14 +437,17 @@ class Tokens {
     if (!this.current && this.obtain) {
       const token = this.obtain(url);
       this.current = token;
-      token.catch(() => this.discard(token));
+      const remember = (/** @type {string} */ text) => {
+        if (this.current === token) this.known = text;
+      };
+      token.then(remember, () => this.discard(token));
     }
     return this.current ?? Promise.resolve("");
   }
 
   /** Discards a token that the server has refused. Returns true if another may work. @param {Promise<string>} token */
   discard(token) {
-    if (this.obtain && this.current === token) this.current = undefined;
+    if (this.obtain && this.current === token) [this.current, this.known] = [undefined, undefined];
     return Boolean(this.obtain);
   }
 
@@ -253,8 +457,11 @@ class Tokens {
   }
 }
 
-/** @param {{user?: string, password?: string, token?: string, tokenFile?: string}} options @param {number} timeoutMs */
-function tokensFor({ user, password, token, tokenFile }, timeoutMs) {
+/**
+ * @param {{user?: string, password?: string, token?: string, tokenFile?: string}} options @param {Network} network
+ * @param {number} timeoutMs
+ */
+function tokensFor({ user, password, token, tokenFile }, network, timeoutMs) {
   const given = [password, token, tokenFile].filter((option) => option !== undefined);
   if (given.length > 1 || (user === undefined) !== (password === undefined)) {
     throw new TypeError("give either user and password, or token, or tokenFile");
@@ -262,15 +469,15 @@ function tokensFor({ user, password, token, tokenFile }, timeoutMs) {
   if (tokenFile !== undefined && IS_BROWSER) throw new TypeError("tokenFile needs Node.js");
   if (tokenFile !== undefined) return Object.assign(new Tokens(() => readToken(tokenFile)), { mayRecover: true });
   if (user === undefined || password === undefined) return new Tokens(undefined, checkToken(token ?? ""));
-  return new Tokens((url) => logIn(url, { name: user, password: String(password) }, timeoutMs));
+  return new Tokens((url) => logIn(network, url, { name: user, password: String(password) }, timeoutMs));
 }
 
-/** @param {string} url @param {Login} login @param {number} timeoutMs @param {AbortSignal} [signal] */
-async function logIn(url, login, timeoutMs, signal) {
-  const address = `${url.replace(/^ws(s?):/, "http$1:")}/v3/auth/authenticate`;
+/** @param {Network} network @param {string} url @param {Login} login @param {number} timeoutMs @param {AbortSignal} [signal] */
+async function logIn(network, url, login, timeoutMs, signal) {
   const request = { method: "POST", body: JSON.stringify(login), field: "token" };
   try {
-    return checkToken((await within(timeoutMs, signal, (limit) => exchange(address, "", limit, request))).token);
+    const { token } = await within(timeoutMs, signal, (limit) => network.exchange(httpUrl(url), "/v3/auth/authenticate", "", limit, request));
+    return checkToken(token);
   } catch (error) {
     if (!(error instanceof Refused)) throw error;
     if (error.detail.includes("authentication is not enabled")) return "";
@@ -281,9 +488,7 @@ async function logIn(url, login, timeoutMs, signal) {
 
 /** @param {string} path */
 async function readToken(path) {
-  // Bundlers for browsers would try to resolve a literal name.
-  const module = ["node:fs", "promises"].join("/");
-  const { readFile } = await import(/* webpackIgnore: true */ /* @vite-ignore */ module);
+  const { readFile } = process.getBuiltinModule("node:fs/promises");
   const text = await readFile(path, "utf8").catch((/** @type {Error} */ error) => {
     throw new Refused({ code: "unauthenticated", detail: `cannot read the token file: ${error.message}` });
   });
@@ -334,30 +539,233 @@ class Queue {
   }
 }
 
-/** Opens WebSockets. Firefox delays each one longer after each failed handshake, by up to a minute. */
-class Sockets {
-  /** The endpoints whose last socket has failed. @type {Set<string>} */
-  #failed = new Set();
+/**
+ * @typedef {object} HttpRequest
+ * @property {string} [method]
+ * @property {Record<string, string>} headers
+ * @property {string} [body]
+ * @property {boolean} [allowsCookies] True for a watch without a login of its own, which a cookie may authorize.
+ * @property {(text: string) => void} [onText] Gets the body of a successful response in parts. It must not throw.
+ *
+ * @typedef {{status: number, text: string}} HttpResponse
+ * @typedef {{method?: string, body?: string, ifRevision?: number, idempotencyKey?: string, field?: string}} Exchange
+ */
+
+/** HTTP and WebSockets of a page. The browser manages the connections. */
+class BrowserTransport {
+  /** @param {string} url @param {string} path @param {HttpRequest} request @param {Limit} limit @returns {Promise<HttpResponse>} */
+  async send(url, path, { method, headers, body, allowsCookies, onText }, { signal }) {
+    // "no-store" would cost a preflight for each write.
+    const cache = method === "POST" ? "default" : "no-store";
+    // Without "omit", status 401 would open the browser's password dialog.
+    const credentials = allowsCookies ? "same-origin" : "omit";
+    const redirect = onText ? "follow" : "manual";
+    const response = await fetch(url + path, { method, headers, body, signal, cache, credentials, redirect });
+    if (!onText || !response.ok || !response.body) return { status: response.status, text: await response.text() };
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    for (let part = await reader.read(); !part.done; part = await reader.read()) onText(part.value);
+    return { status: response.status, text: "" };
+  }
+
+  /** @param {string} url @param {string} path @param {string[]} protocols */
+  openSocket(url, path, protocols) {
+    return new WebSocket(new URL(url + path, location.href).href.replace(/^http/, "ws"), protocols);
+  }
+
+  /** Resolves after the messages that have arrived. A background tab would delay a timer. @returns {Promise<unknown>} */
+  poll() {
+    const { port1, port2 } = new MessageChannel();
+    port2.postMessage(null);
+    return new Promise((resolve) => {
+      port1.onmessage = () => resolve(port1.close());
+    });
+  }
+}
+
+/**
+ * HTTP/1.1 and WebSockets of Node.js. An aborted request ends its connection, which `fetch` does not do with HTTP/2.
+ * Bundlers for browsers would try to resolve an import, so the modules come from `getBuiltinModule`.
+ */
+class NodeTransport {
+  /** @type {Map<string, {agent: any, open: (path: string, method: string, headers: string[]) => any}>} */
+  #pools = new Map();
+  #secureContext;
+
+  /** @param {Tls} [tls] */
+  constructor(tls) {
+    this.#secureContext = tls === undefined ? undefined : secureContextOf(tls);
+  }
+
+  /** @param {string} url @param {string} path @param {HttpRequest} request @param {Limit} limit @returns {Promise<HttpResponse>} */
+  send(url, path, { method = "GET", headers, body = "", onText }, limit) {
+    return new Promise((resolve, reject) => {
+      const fields = Object.entries(headers).flat();
+      if (method !== "GET") fields.push("Content-Length", String(Buffer.byteLength(body)));
+      /** @type {import("node:http").ClientRequest} */
+      const request = this.#pool(url).open(path, method, fields);
+      limit.onAbort = () => request.destroy();
+      let isUnsent = !request.reusedSocket;
+      if (isUnsent) whenConnected(request, () => (isUnsent = false));
+      const fail = (/** @type {any} */ error) => reject(Object.assign(error.errors?.[0] ?? error, { isUnsent }));
+      request.on("error", fail).on("response", (response) => {
+        const status = response.statusCode ?? 0;
+        let text = "";
+        const collect = (/** @type {string} */ part) => {
+          limit.isReceiving = true;
+          if (text.length + part.length <= TEXT_CHARS_MAX) text += part;
+          else limit.abort(new Error(FOREIGN_RESPONSE));
+        };
+        response.setEncoding("utf8").on("data", onText && isSuccess(status) ? onText : collect);
+        response.on("error", fail).on("end", () => resolve({ status, text }));
+      });
+      request.end(body);
+    });
+  }
 
   /**
-   * After a failure, first asks over HTTP if a member is there.
-   * @param {string} url @param {string} path @param {string} token @param {AbortSignal} signal
+   * Opens a WebSocket through the pool, so that it has the option `tls`, and ends with `signal` even if its peer is silent.
+   * @param {string} url @param {string} path @param {string[]} protocols @param {AbortSignal} signal
    */
-  async connect(url, path, token, signal) {
+  openSocket(url, path, protocols, signal) {
+    const pool = this.#pool(httpUrl(url));
+    /** The interface `Dispatcher` of undici. @type {(options: {headers: object}, handler: any) => void} */
+    const dispatch = ({ headers }, handler) => {
+      const request = pool.open(path, "GET", [...Object.entries(headers).flat(), "Connection", "Upgrade", "Upgrade", "websocket"]);
+      signal.addEventListener("abort", () => request.destroy());
+      request.on("error", (/** @type {Error} */ error) => handler.onResponseError(null, error));
+      request.on("response", () => request.destroy(new Error(SOCKET_FAILED)));
+      request.on("upgrade", (/** @type {any} */ response, /** @type {import("node:net").Socket} */ socket, /** @type {Buffer} */ head) => {
+        signal.addEventListener("abort", () => socket.destroy());
+        socket.unshift(head);
+        handler.onRequestUpgrade({ rawHeaders: response.rawHeaders }, response.statusCode, response.headers, socket);
+      });
+      request.end();
+    };
+    return new WebSocket(url + path, /** @type {any} */ ({ protocols, dispatcher: { dispatch } }));
+  }
+
+  /** Closes the idle connections to an endpoint. @param {string} url */
+  closeIdle(url) {
+    const idle = Object.values(this.#pools.get(httpUrl(url))?.agent.freeSockets ?? {}).flat();
+    for (const socket of idle) socket.destroy();
+  }
+
+  /** Resolves after Node.js has polled its sockets, which it does between two turns of the event loop. */
+  poll() {
+    return new Promise((resolve) => setImmediate(() => setImmediate(resolve)));
+  }
+
+  /** @param {string} url */
+  #pool(url) {
+    const known = this.#pools.get(url);
+    if (known) return known;
+    const address = new URL(url);
+    const { protocol, hostname: host, port } = process.getBuiltinModule("node:url").urlToHttpOptions(address);
+    /** @type {any} */
+    const http = process.getBuiltinModule(protocol === "https:" ? "node:https" : "node:http");
+    // The global agent has `proxyEnv` if the program runs with --use-env-proxy.
+    const proxyEnv = http.globalAgent.options?.proxyEnv;
+    const agent = new http.Agent({ keepAlive: true, timeout: IDLE_MS, secureContext: this.#secureContext, proxyEnv });
+    const [base, authority] = [address.pathname.replace(/\/$/, ""), address.host];
+    /** An array of headers saves the work of `setHeader`. @type {(path: string, method: string, headers: string[]) => any} */
+    const open = (path, method, headers) => http.request({ agent, host, port, method, path: base + path, headers: ["Host", authority, ...headers] });
+    this.#pools.set(url, { agent, open });
+    return { agent, open };
+  }
+}
+
+/** Runs an action as soon as a request with a new connection may reach the server. @param {any} request @param {() => void} action */
+function whenConnected(request, action) {
+  request.once("socket", (/** @type {import("node:tls").TLSSocket} */ socket) => {
+    if (socket.connecting) socket.once(socket.encrypted ? "secureConnect" : "connect", action);
+    else action();
+  });
+}
+
+/** @param {Tls} tls @returns {object} */
+function secureContextOf(tls) {
+  const { ca, cert, key } = checkOptions(tls, "ca", "cert", "key");
+  if ((cert === undefined) !== (key === undefined)) throw new TypeError("tls needs both cert and key, or neither");
+  // Node.js would ignore a file name in `ca`, and then trust no server.
+  const isPem = (/** @type {Value} */ text) => Buffer.from(checkValue(text)).includes("-----BEGIN ");
+  if (![ca, cert, key].flat().every((text) => text === undefined || isPem(text))) {
+    throw new TypeError("ca, cert and key of tls must be the contents of PEM files, not their names");
+  }
+  try {
+    return process.getBuiltinModule("node:tls").createSecureContext(/** @type {object} */ ({ ca, cert, key }));
+  } catch (/** @type {any} */ error) {
+    throw new TypeError(`cert and key of tls must be a certificate and its unencrypted key: ${error.message}`);
+  }
+}
+
+/** Sends single requests to revgate's API, and opens its WebSockets. */
+class Network {
+  /** The endpoints whose last socket has failed. @type {Set<string>} */
+  #failed = new Set();
+  #transport;
+
+  /** @param {string[]} urls @param {Tls} [tls] */
+  constructor(urls, tls) {
+    if (tls !== undefined && IS_BROWSER) throw new TypeError("tls needs Node.js");
+    if (tls !== undefined && !urls.every((url) => httpUrl(url).startsWith("https:"))) {
+      throw new TypeError("tls needs endpoints that begin with https://");
+    }
+    this.#transport = IS_BROWSER ? new BrowserTransport() : new NodeTransport(tls);
+  }
+
+  /**
+   * Sends one request, and returns its JSON. A response without `field` does not come from revgate.
+   * @param {string} url @param {string} path @param {string} token @param {Limit} limit @param {Exchange} request
+   */
+  async exchange(url, path, token, limit, { method, body, ifRevision, idempotencyKey, field = "revision" } = {}) {
+    const headers = headersFor(token);
+    if (ifRevision !== undefined) headers["If-Match"] = String(ifRevision);
+    if (idempotencyKey) headers["Idempotency-Key"] = JSON.stringify(idempotencyKey);
+    const { status, text } = await this.#transport.send(url, path, { method, headers, body }, limit);
+    if (!isSuccess(status)) throw errorOf(status, text);
+    const result = tryJson(text);
+    if (result?.[field] === undefined) throw new Error(FOREIGN_RESPONSE);
+    return result;
+  }
+
+  /**
+   * Passes a streamed response to `onText` until its end.
+   * @param {string} url @param {string} path @param {string} token @param {Limit} limit
+   * @param {Pick<HttpRequest, "allowsCookies" | "onText">} request
+   */
+  async stream(url, path, token, limit, request) {
+    const { status, text } = await this.#transport.send(url, path, { headers: headersFor(token), ...request }, limit);
+    if (!isSuccess(status)) throw errorOf(status, text);
+  }
+
+  /**
+   * Opens a WebSocket. Firefox delays each one longer after each failed handshake, by up to a minute. After a failure,
+   * a page therefore first asks over HTTP if a member is there.
+   * @param {string} url @param {string} path @param {string} token @param {Limit} limit
+   */
+  async connect(url, path, token, limit) {
     if (IS_BROWSER && this.#failed.has(url)) {
-      const address = url.replace(/^ws/, "http") + pathOf("/kv", { key: "-", meta: true });
-      await exchange(address, token, signal, {}).catch((error) => {
+      await this.exchange(httpUrl(url), pathOf("/kv", { key: "-", meta: true }), token, limit).catch((error) => {
         if (!(error instanceof Refused) || isTemporary(error)) throw error;
         if (error.code === "unexpected") throw new Refused({ ...error, code: "unreachable" });
       });
     }
-    signal.throwIfAborted();
-    const address = new URL(url + path, globalThis.location?.href).href.replace(/^http/, "ws");
-    const socket = new WebSocket(address, token ? ["Bearer", token] : []);
+    limit.signal.throwIfAborted();
+    const socket = this.#transport.openSocket(url, path, token ? ["Bearer", token] : [], limit.signal);
     socket.addEventListener("open", () => this.#failed.delete(url));
     // A member that breaks a socket will probably fail the next handshake.
     socket.addEventListener("error", () => this.#failed.add(url));
     return socket;
+  }
+
+  /** Makes the next request use a new connection. What has ended one connection has probably ended the idle ones. @param {string} url */
+  distrust(url) {
+    if (this.#transport instanceof NodeTransport) this.#transport.closeIdle(url);
+  }
+
+  /** Resolves after the runtime has delivered what has arrived on its connections. */
+  poll() {
+    return this.#transport.poll();
   }
 }
 
@@ -380,29 +788,32 @@ class IdempotencyKey {
     return Math.max(Date.now() - this.#firstSent.wall, now() - this.#firstSent.steady) > this.lifeMs - RECORD_MARGIN_MS;
   }
 
-  /** Sends a transaction once. @param {string} url @param {string} token @param {AbortSignal} signal @param {string} body */
-  async send(url, token, signal, body) {
+  /**
+   * Sends a transaction once.
+   * @param {Network} network @param {string} url @param {string} token @param {Limit} limit @param {string} body
+   */
+  async send(network, url, token, limit, body) {
     if (this.isExpired()) throw new Refused(EXPIRED);
     this.#firstSent ??= { wall: Date.now(), steady: now() };
     try {
-      return await exchange(url + this.path, token, signal, { method: "POST", body, idempotencyKey: this.text });
+      return await network.exchange(url, this.path, token, limit, { method: "POST", body, idempotencyKey: this.text });
     } catch (error) {
       if (!IS_BROWSER || !(error instanceof TypeError) || new URL(url).origin === location.origin) throw error;
       // The preflight of version 1.2 refuses the header, which looks like a broken connection. This request writes nothing.
-      const refusal = await exchange(url + this.path, token, signal, { method: "POST" }).catch((cause) => cause);
+      const refusal = await network.exchange(url, this.path, token, limit, { method: "POST" }).catch((cause) => cause);
       throw refusal.detail?.startsWith("There is no parameter 'idempotency_ttl'") ? refusal : error;
     }
   }
 }
 
 /**
- * @typedef {(url: string, token: string, signal: AbortSignal) => Promise<any>} Attempt
- * @typedef {{method?: string, body?: string, ifRevision?: number, idempotencyKey?: string, field?: string}} Exchange
+ * @typedef {(url: string, token: string, limit: Limit) => Promise<any>} Attempt
  * @typedef {object} Rules
  * @property {boolean} [isRead]
  * @property {boolean} [hasKey] True for a write with an idempotency key.
  * @property {boolean} [isRepeatable] True for a request for a lock, or a release, which is safe to repeat without a key.
  * @property {boolean} [isUrgent] True for a renewal or a release, which passes the queue of other calls.
+ * @property {boolean} [mayWait] True for a request for a lock, whose silence says nothing about the connection.
  * @property {Attempt} [prepare] Runs before each attempt, and writes nothing.
  * @property {number} [timeoutMs]
  * @property {number} [shareMs] Time for one attempt. With `prepare`, it grows after each timeout.
@@ -420,11 +831,11 @@ class Cluster {
   #requestQueues = { normal: new Queue(REQUESTS_MAX), urgent: new Queue(REQUESTS_MAX) };
   /** A browser can delay handshakes by seconds, which must not hold up reads and renewals. */
   #socketQueues = { normal: new Queue(REQUESTS_MAX), urgent: new Queue(REQUESTS_MAX) };
-  sockets = new Sockets();
 
-  /** @param {string[]} urls @param {Tokens} tokens @param {number} timeoutMs */
-  constructor(urls, tokens, timeoutMs) {
+  /** @param {string[]} urls @param {Network} network @param {Tokens} tokens @param {number} timeoutMs */
+  constructor(urls, network, tokens, timeoutMs) {
     this.urls = urls;
+    this.network = network;
     this.tokens = tokens;
     this.timeoutMs = timeoutMs;
   }
@@ -434,15 +845,24 @@ class Cluster {
     return [...this.urls.slice(this.#current), ...this.urls.slice(0, this.#current)];
   }
 
-  /** @param {string} key @param {Rules} [rules] @returns {Promise<Entry | undefined>} */
-  async get(key, rules) {
-    const entry = await this.send(pathOf("/kv", { key, meta: true }), {}, rules).catch((error) => {
-      if (!isRefused(error, "not_found")) throw error;
+  /** Fails unless a member is alive and has a quorum. @type {Attempt} */
+  probe = async (url, token, limit) => {
+    await this.network.exchange(url, "/revision", token, limit).catch((error) => {
+      if (!(error instanceof Refused) || isTemporary(error) || error.status === 401) throw error;
     });
-    // The entries of lists and writes have neither field.
-    delete entry?.time;
-    delete entry?.user;
-    return entry;
+    return { url, token };
+  };
+
+  /** @param {string} key @param {string} query @param {Rules} [rules] @returns {Promise<Entry | undefined>} */
+  async get(key, query = "", rules = {}) {
+    try {
+      const path = `/kv?key=${encodeURIComponent(checkName("key", key))}&meta=true${query}`;
+      // The entries of lists and writes have neither field.
+      const { time: _time, user: _user, ...entry } = await this.send(path, {}, rules);
+      return entry;
+    } catch (error) {
+      if (!isRefused(error, "not_found")) throw error;
+    }
   }
 
   /**
@@ -469,7 +889,7 @@ class Cluster {
   /** Repeats a transaction with its key. @param {string} body @param {IdempotencyKey} key @param {Rules} rules */
   async #commitOnce(body, key, rules) {
     try {
-      const result = await this.queued((url, token, signal) => key.send(url, token, signal, body), { ...rules, hasKey: true });
+      const result = await this.queued((url, token, limit) => key.send(this.network, url, token, limit, body), { ...rules, hasKey: true });
       this.#refusesKeys = false;
       this.#unsettled.delete(key.text);
       return result;
@@ -498,7 +918,7 @@ class Cluster {
   /** @param {string} path @param {Exchange} request @param {Rules} [rules] */
   send(path, request = {}, rules = {}) {
     /** @type {Attempt} */
-    const attempt = (url, token, signal) => exchange(url + path, token, signal, request);
+    const attempt = (url, token, limit) => this.network.exchange(url, path, token, limit, request);
     return this.queued(attempt, { isRead: !request.method, ...rules });
   }
 
@@ -511,17 +931,17 @@ class Cluster {
     /** @type {WebSocket} */
     let socket;
     /** @type {Attempt} */
-    const prepare = async (url, token, signal) => {
-      const own = await this.sockets.connect(url, path, token, signal);
+    const prepare = async (url, token, limit) => {
+      const own = await this.network.connect(url, path, token, limit);
       socket = own;
-      signal.addEventListener("abort", () => own.close(CLOSE_KEEPING));
+      limit.signal.addEventListener("abort", () => own.close(CLOSE_KEEPING));
       await new Promise((resolve, reject) => {
         own.onopen = resolve;
         own.onerror = () => reject(new Error(SOCKET_FAILED));
       });
     };
     /** @type {Attempt} */
-    const attempt = async (_url, _token, signal) => {
+    const attempt = async (_url, _token, { signal }) => {
       socket.send(/** @type {string | Uint8Array<ArrayBuffer>} */ (message));
       return receive(socket, signal);
     };
@@ -535,12 +955,23 @@ class Cluster {
     return rules.signal ? within(Infinity, rules.signal, turn) : turn();
   }
 
+  /**
+   * Returns the time for the first attempt. A frozen member gets only a share of the timeout, so that the others can still
+   * respond. Behind one URL, a new connection may work, or lead to another member.
+   * @param {number} timeoutMs @param {boolean} [hasKey]
+   */
+  #firstShare(timeoutMs, hasKey) {
+    const perAttempt = Math.min(timeoutMs / 3, ATTEMPT_MS_MAX);
+    if (hasKey) return perAttempt;
+    const perMember = timeoutMs / Math.min(this.urls.length, 3);
+    // A page cannot choose its connection, and cannot tell a slow response from silence.
+    return IS_BROWSER ? perMember : Math.min(perMember, Math.max(perAttempt, 1000));
+  }
+
   /** Runs attempts until one succeeds or is refused. @param {Attempt} attempt @param {Rules} rules */
-  async run(attempt, { isRead, hasKey, isRepeatable = hasKey, prepare, signal, timeoutMs = this.timeoutMs, shareMs } = {}) {
+  async run(attempt, { isRead, hasKey, isRepeatable = hasKey, mayWait, prepare, signal, timeoutMs = this.timeoutMs, shareMs } = {}) {
     const deadline = now() + timeoutMs;
-    // A frozen member gets only a share of the time, so that the others can still respond.
-    // Behind one URL, a proxy may select another member for the next attempt of a write.
-    let share = shareMs ?? (hasKey ? Math.min(timeoutMs / 3, ATTEMPT_MS_MAX) : timeoutMs / Math.min(this.urls.length, 3));
+    let share = shareMs ?? this.#firstShare(timeoutMs, hasKey);
     const allowance = () => Math.min(share, deadline - now());
     let [mayHaveWritten, mayBeResent, logins, previous] = [false, false, 0, /** @type {RevgateError | undefined} */ (undefined)];
     for (let failures = 0; ; failures++) {
@@ -551,23 +982,24 @@ class Cluster {
       const began = now();
       let [hasToken, isSent] = [false, false];
       try {
-        const token = await within(allowance(), signal, () => login);
+        const token = this.tokens.known ?? (await within(allowance(), signal, () => login));
         hasToken = true;
         if (prepare) await within(allowance(), signal, (limit) => prepare(url, token, limit));
         // While keys are refused, an attempt on a dead member would rule out the write without a key.
         if (hasKey ? this.#refusesKeys : !isRead && !IS_BROWSER) {
-          if (!IS_BROWSER && now() - this.#heardAt < PROBE_AFTER_MS) await noticeClosedConnections();
-          else await within(allowance(), signal, (limit) => probe(url, token, limit));
+          if (!IS_BROWSER && now() - this.#heardAt < PROBE_AFTER_MS) await this.network.poll();
+          else await within(allowance(), signal, (limit) => this.probe(url, token, limit));
         }
         isSent = !isRead;
         // A write that begins just before the deadline gets a moment to end, or its outcome would be unknown.
         const writeMs = Math.max(isRepeatable ? allowance() : deadline - now(), Math.min(share, 1000));
-        const result = await within(isRead ? allowance() : writeMs, signal, (limit) => attempt(url, token, limit));
+        const result = await within(isRead ? allowance() : writeMs, signal, (limit) => attempt(url, token, limit), deadline);
         if (index === this.#current) this.#heardAt = now();
         return result;
       } catch (cause) {
         signal?.throwIfAborted();
         const error = classify(cause, url);
+        if (error.code === "unreachable" && !mayWait) this.network.distrust(url);
         mayHaveWritten ||= isSent && error instanceof OutcomeUnknown;
         if (error.status === 401 && hasToken && this.tokens.discard(login) && logins++ < 2) continue;
         if (hasKey && isRecorded(error)) throw error;
@@ -593,45 +1025,9 @@ class Cluster {
   }
 }
 
-/** Node.js polls its sockets between two turns of the event loop. */
-function noticeClosedConnections() {
-  return new Promise((resolve) => setImmediate(() => setImmediate(resolve)));
-}
-
-/**
- * Fails unless a member is alive and has a quorum.
- * @param {string} url @param {string} token @param {AbortSignal} signal
- */
-async function probe(url, token, signal) {
-  await exchange(`${url}/revision`, token, signal, {}).catch((error) => {
-    if (!(error instanceof Refused) || isTemporary(error) || error.status === 401) throw error;
-  });
-  return { url, token };
-}
-
-/**
- * Sends one request, and returns its JSON. A response without `field` does not come from revgate.
- * @param {string} address @param {string} token @param {AbortSignal} signal @param {Exchange} request
- */
-async function exchange(address, token, signal, { method, body, ifRevision, idempotencyKey, field = "revision" }) {
-  const headers = new Headers(token ? { Authorization: token } : {});
-  if (ifRevision !== undefined) headers.set("If-Match", String(ifRevision));
-  if (idempotencyKey) headers.set("Idempotency-Key", JSON.stringify(idempotencyKey));
-  // Next.js would answer a POST from its cache. A browser does not, and "no-store" would cost it a preflight for each write.
-  const cache = IS_BROWSER && method === "POST" ? "default" : "no-store";
-  // Without "omit", status 401 would open the browser's password dialog.
-  const policy = /** @type {const} */ ({ credentials: "omit", redirect: "manual", cache });
-  const response = await fetch(address, { method, headers, body, signal, ...policy });
-  const text = await response.text();
-  if (!response.ok) throw errorOf(response.status, text);
-  const result = tryJson(text);
-  if (result?.[field] === undefined) throw new Error(FOREIGN_RESPONSE);
-  return result;
-}
-
 /** @param {WebSocket} socket @param {AbortSignal} signal */
 async function firstMessage(socket, signal) {
-  for await (const message of messages(socket, signal, Infinity)) return message;
+  for await (const message of messages(socket, signal, Infinity)) return parseLine(message);
 }
 
 /** Returns the error for a response, which may come from a proxy. @param {number} status @param {string} text */
@@ -651,110 +1047,595 @@ function errorOf(status, text) {
 /** Turns the failure of a connection into an error of this client. @param {any} error @param {string} url */
 function classify(error, url) {
   if (error instanceof RevgateError) return error;
-  const cause = error.cause?.errors?.[0] ?? error.cause ?? error;
+  const cause = error.cause ?? error;
   const hint = IS_BROWSER && error instanceof TypeError ? " (a page of another origin needs --cors)" : "";
   const isRejected = /ALERT_.*(CERTIFICATE|UNKNOWN_CA|ACCESS_DENIED|DECRYPT_ERROR)/.test(cause.code);
   const reason = isRejected ? `the server refuses the certificate of this client (${cause.code})` : cause.message;
   const problem = { code: "unreachable", detail: `${url}: ${reason}${hint}` };
-  const isUnsent = isRejected || ["connect", "getaddrinfo"].includes(cause.syscall);
-  return isUnsent ? new Refused(problem) : new OutcomeUnknown(problem);
+  return isRejected || error.isUnsent ? new Refused(problem) : new OutcomeUnknown(problem);
 }
 
 /**
- * Follows a selection by the contract of docs/watches.md.
- * @param {string[]} urls @param {{prefix: Names, key?: Names, match?: Names}} selection
- * @param {{tokens: Tokens, sockets: Sockets}} access
- * @param {{signal?: AbortSignal, socket?: boolean, isStrict?: boolean}} options `isStrict` throws if access is denied.
- * @returns {AsyncGenerator<State>}
+ * The promise of a call of `next`. It notes a call of `then`, such as that of `Promise.race`.
+ * @template T @extends {Promise<T>}
  */
-async function* follow(urls, { prefix, key = [], match = [] }, { tokens, sockets }, { signal, socket, isStrict }) {
-  const selection = Object.entries({ prefix, key, match }).flatMap(([field, names]) =>
-    [names].flat().map((name) => `${field}=${encodeURIComponent(checkName(field, name))}`),
-  );
-  const [keys, revisions] = [new Map(), new Map()];
-  const state = (/** @type {string | null} */ stale) => ({ keys, revisions, revision, stale });
-  let [revision, time, member, failures, isNewToken] = [0, "", 0, 0, false];
-  while (!signal?.aborted) {
-    // Only the time tells a revision from the same number in a restored store. Without one, the folder is read again.
-    const since = time ? `since=${revision}&since_time=${encodeURIComponent(time)}` : "since_time=";
-    const url = urls[member % urls.length];
-    const path = `/kv?${selection.join("&")}&watch=true&initial=true&progress=1s&${since}`;
-    const login = tokens.get(url);
-    let [pending, isCurrent, stale] = [/** @type {any[]} */ ([]), false, "the server has ended the watch"];
-    let token;
-    try {
-      const current = await within(Infinity, signal, () => login);
-      token = current;
-      const usesSocket = socket || /^wss?:/.test(url);
-      const omitsCookies = Boolean(isStrict || tokens.obtain);
-      const watch = usesSocket
-        ? messages(await within(SILENCE_MS, signal, (limit) => sockets.connect(url, path, current, limit)), signal)
-        : lines(url + path, token, omitsCookies, signal);
-      for await (const line of watch) {
-        isNewToken = false;
-        if (line.type === "reset") {
-          [pending, isCurrent] = [[], false];
-          yield state("changes are missing: reading the folder again");
-        }
-        pending.push(line);
-        if (line.more) continue;
-        if (line.type === "synced") for (const map of [keys, revisions]) map.clear();
-        for (const change of pending.splice(0)) apply(keys, revisions, change);
-        [revision, time] = [line.revision, line.time ?? ""];
-        const isNews = line.type === "progress" ? !isCurrent : isCurrent;
-        if (line.type === "progress") [isCurrent, failures] = [true, 0];
-        if (isNews) yield state(null);
-      }
-    } catch (error) {
-      const status = error instanceof RevgateError ? error.status : 0;
-      if (status === 410) time = "";
-      isNewToken = status === 401 && token !== undefined && tokens.discard(login) && !isNewToken;
-      if (isNewToken && !isCurrent) continue;
-      if (isStrict && !isNewToken && (revision ? tokens.isFinal(error) : isDenied(error))) throw error;
-      stale = String(error instanceof Error ? (error.cause ?? error.message) : error);
-    }
-    if (signal?.aborted) return;
-    yield state(stale);
-    member++;
-    await backOff(250, failures++, 4000, signal);
+class Wait extends Promise {
+  isChained = false;
+
+  static {
+    // Otherwise, `await` would call `then` too, and `Promise.race` would wrap this promise.
+    Wait.prototype.constructor = Promise;
+  }
+
+  /** @type {Promise<T>["then"]} */
+  // biome-ignore lint/suspicious/noThenProperty: This class is a promise.
+  then(onResult, onError) {
+    this.isChained = true;
+    return super.then(onResult, onError);
   }
 }
 
-/** @param {Map<string, Value>} keys @param {Map<string, number>} revisions @param {Entry & {type: string}} change */
-function apply(keys, revisions, { type, key, value = "", revision }) {
-  if (type === "delete") for (const map of [keys, revisions]) map.delete(key);
-  if (type !== "put") return;
-  keys.set(key, value);
-  revisions.set(key, revision);
+/**
+ * Resolves a wait that may have lost a race, with a result that takes its item only when the program receives it.
+ * A pending race reads `then` of the result, and a finished one does not.
+ * @template T @param {(result: IteratorResult<T>) => void} resolve @param {() => T} take
+ */
+function resolveLazily(resolve, take) {
+  /** @type {T | undefined} */
+  let item;
+  let isResolved = false;
+  const read = () => (item ??= take());
+  const result = {
+    done: /** @type {const} */ (false),
+    get value() {
+      return read();
+    },
+  };
+  // biome-ignore lint/suspicious/noThenProperty: The value is undefined, so the result is no thenable.
+  resolve(Object.defineProperty(result, "then", { get: () => void (isResolved && read()) }));
+  isResolved = true;
 }
 
 /**
- * Yields the lines of a streamed response.
- * @param {string} address @param {string} token @param {boolean} omitsCookies @param {AbortSignal} [signal]
+ * The iterator of a mirror or a watch. Unlike a generator, it ends at once, and loses no item to a wait that has timed out.
+ * @template T
  */
-async function* lines(address, token, omitsCookies, signal) {
-  const connection = new AbortController();
-  const headers = new Headers(token ? { Authorization: token } : {});
-  const credentials = omitsCookies ? "omit" : "same-origin";
-  const request = { headers, signal: connection.signal };
-  const close = () => connection.abort();
-  /** @type {<T>(step: () => Promise<T>) => Promise<T>} */
-  const inTime = (step) => within(SILENCE_MS, signal, step);
-  signal?.addEventListener("abort", close);
-  try {
-    const response = await inTime(() => fetch(address, { ...request, credentials, cache: "no-store" }));
-    if (!response.ok || !response.body) throw errorOf(response.status, await inTime(() => response.text()));
-    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-    for (let rest = ""; ; ) {
-      const { value, done } = await inTime(() => reader.read());
-      if (done) return;
-      const texts = (rest + value).split("\n");
-      rest = texts.pop() ?? "";
-      for (const text of texts) yield parseLine(text);
+class Feed {
+  /** @type {{wait: Wait<IteratorResult<T>>, resolve: (result: IteratorResult<T>) => void, reject: (error: unknown) => void}[]} */
+  #waiting = [];
+  #isStarted = false;
+  #isServing = false;
+  #isEnded = false;
+  /** The error that has ended the stream, until the program has got it. @type {{error: unknown} | undefined} */
+  #failure;
+  #stream;
+  #signal;
+
+  /**
+   * `offer` returns a function that takes the next item, and that stays valid if the program calls it late.
+   * @param {Stream & {hasNews(): boolean, offer(): () => T}} stream @param {AbortSignal} [signal]
+   */
+  constructor(stream, signal) {
+    this.#stream = stream;
+    this.#signal = signal;
+    stream.onNews = () => this.#serve();
+  }
+
+  /** @returns {Promise<IteratorResult<T>>} */
+  next() {
+    /** @type {any} */
+    const waiter = {};
+    waiter.wait = new Wait((resolve, reject) => {
+      waiter.resolve = resolve;
+      waiter.reject = reject;
+    });
+    this.#waiting.push(waiter);
+    if (!this.#isStarted) this.#start();
+    this.#stream.keepProcess(true);
+    this.#serve();
+    return waiter.wait;
+  }
+
+  /** @param {any} [value] @returns {Promise<IteratorResult<T>>} */
+  async return(value) {
+    this.#end();
+    return { done: true, value };
+  }
+
+  /** @param {unknown} error @returns {Promise<never>} */
+  async throw(error) {
+    this.#end();
+    throw error;
+  }
+
+  [Symbol.asyncIterator]() {
+    return this;
+  }
+
+  async [Symbol.asyncDispose]() {
+    this.#end();
+  }
+
+  #start() {
+    this.#isStarted = true;
+    if (this.#isEnded || this.#signal?.aborted) return this.#end();
+    this.#signal?.addEventListener("abort", this.#end);
+    this.#stream.run().catch((error) => {
+      this.#failure = { error };
+      this.#serve();
+    });
+  }
+
+  #end = () => {
+    this.#isEnded = true;
+    this.#signal?.removeEventListener("abort", this.#end);
+    this.#stream.stop();
+    this.#serve();
+  };
+
+  #canServe() {
+    return this.#waiting.length > 0 && (this.#isEnded || this.#stream.hasNews() || this.#failure !== undefined);
+  }
+
+  async #serve() {
+    if (this.#isServing || !this.#canServe()) return;
+    this.#isServing = true;
+    do {
+      // This also gives the caller of `next` the time to call `then`.
+      await this.#stream.catchUp();
+      if (this.#canServe()) await this.#serveFirst();
+    } while (this.#canServe());
+    this.#isServing = false;
+    this.#stream.keepProcess(this.#waiting.length > 0);
+  }
+
+  /** Settles the oldest wait. The result resolves when it is known if the program has taken the item. */
+  #serveFirst() {
+    const { wait, resolve, reject } = this.#waiting[0];
+    this.#waiting.shift();
+    if (this.#isEnded) return resolve({ done: true, value: undefined });
+    if (this.#stream.hasNews()) {
+      const take = this.#stream.offer();
+      if (!wait.isChained) return resolve({ done: false, value: take() });
+      resolveLazily(resolve, take);
+      return wait;
     }
-  } finally {
-    signal?.removeEventListener("abort", close);
-    close();
+    reject(this.#failure?.error);
+    // A race that has timed out would swallow the error, so the next wait gets it too.
+    if (wait.isChained) this.#signal?.removeEventListener("abort", this.#end);
+    else this.#end();
+  }
+}
+
+/**
+ * @typedef {{endpoints: () => string[], network: Network, tokens: Tokens}} Access
+ * @typedef {{socket?: boolean, isStrict?: boolean}} StreamOptions `isStrict` ends the stream if access is denied.
+ */
+
+/** Follows a selection by the contract of docs/watches.md, on one member after the other. A subclass takes the revisions. */
+class Stream {
+  onNews = () => {};
+  /** The last complete revision, and its time. Only the time tells it from the same number in a restored store. */
+  revision = 0;
+  time = "";
+  /** True if this connection has had a bookmark since its start or its reset. */
+  isCurrent = false;
+  isEnded = false;
+  #end = new AbortController();
+  /** @type {Limit | undefined} */
+  #connection;
+  /** The lines of an incomplete revision. @type {any[]} */
+  #lines = [];
+  #heardAt = 0;
+  #wasSilent = false;
+  #hasBegun = false;
+  #isNewToken = false;
+  #failures = 0;
+  /** @type {any} */
+  #ticker;
+  #access;
+  #selection;
+  #options;
+
+  /** @param {Access} access @param {string} selection @param {StreamOptions} options */
+  constructor(access, selection, options) {
+    this.#access = access;
+    this.#selection = selection;
+    this.#options = options;
+  }
+
+  /** Runs before each connection. @param {AbortSignal} _signal */
+  async prepare(_signal) {}
+  /** Returns the further parameters of a new connection. */
+  query() {
+    return "";
+  }
+  /** Gets the length of each text that arrives, before its lines. @param {number} _chars */
+  onReceived(_chars) {}
+  /** Gets the lines of a complete revision, or a bookmark. @param {any[]} _lines */
+  onRevision(_lines) {}
+  onReset() {}
+  /**
+   * Gets the reason why a connection has ended. Returns true to stay with its member. An exception ends the stream.
+   * @param {any} _error @returns {boolean | void}
+   */
+  onLost(_error) {}
+  onTick() {}
+  /** Runs before the program gets an item. @returns {Promise<void> | void} */
+  catchUp() {}
+
+  /** Connects until `stop`. Throws if the stream cannot go on. */
+  async run() {
+    const { signal } = this.#end;
+    this.#ticker = setInterval(() => this.#tick(), TICK_MS);
+    try {
+      await this.prepare(signal);
+      const urls = this.#access.endpoints();
+      for (let member = 0; !signal.aborted; await this.prepare(signal)) {
+        if (await this.#follow(urls[member % urls.length])) continue;
+        member++;
+        await new Promise((resolve) => startTimer(() => resolve(null), backOffMs(250, this.#failures++, 4000)).unref?.());
+      }
+    } finally {
+      this.stop();
+    }
+  }
+
+  stop() {
+    this.isEnded = true;
+    this.#end.abort();
+    clearInterval(this.#ticker);
+  }
+
+  /** Lets the timers keep Node.js running only while the program waits for an item. @param {boolean} isAwaited */
+  keepProcess(isAwaited) {
+    if (isAwaited) this.#ticker?.ref?.();
+    else this.#ticker?.unref?.();
+  }
+
+  /** Leaves the connection, and resumes on the same member. */
+  reconnect() {
+    this.#connection?.abort(RECONNECT);
+  }
+
+  /** Returns the parameters that resume after the last revision. */
+  position() {
+    return `&since=${this.revision}&since_time=${encodeURIComponent(this.time)}`;
+  }
+
+  /** Follows a member until the connection ends. Returns true to connect to it again at once. @param {string} url */
+  async #follow(url) {
+    const [{ network, tokens }, { isStrict }, { signal }] = [this.#access, this.#options, this.#end];
+    const login = tokens.get(url);
+    let hasToken = false;
+    this.isCurrent = false;
+    try {
+      // The function `login` of a mirror without a client may wait for a person.
+      const token = await within(isStrict ? SILENCE_MS * 2 ** this.#failures : Infinity, signal, () => login);
+      hasToken = true;
+      await within(Infinity, signal, (limit) => this.#read(url, token, limit));
+      throw new Error("the server has ended the watch");
+    } catch (/** @type {any} */ error) {
+      [this.#connection, this.#lines] = [undefined, []];
+      if (error === RECONNECT || signal.aborted) return true;
+      if (!(error instanceof RevgateError)) network.distrust(url);
+      if (!hasToken) tokens.discard(login);
+      this.#isNewToken = error?.status === 401 && hasToken && tokens.discard(login) && !this.#isNewToken;
+      if (this.#isNewToken && !this.isCurrent) return true;
+      if (isStrict && !this.#isNewToken && (this.#hasBegun ? tokens.isFinal(error) : isDenied(error))) throw error;
+      this.isCurrent = false;
+      return Boolean(this.onLost(error));
+    }
+  }
+
+  /** @param {string} url @param {string} token @param {Limit} limit */
+  async #read(url, token, limit) {
+    const [{ network, tokens }, { socket = IS_BROWSER, isStrict }] = [this.#access, this.#options];
+    const path = `${this.#selection}&watch=true&progress=1s${this.query()}`;
+    const onText = this.#splitter(limit);
+    [this.#connection, this.#heardAt] = [limit, now()];
+    if (!socket && !/^wss?:/.test(url)) {
+      return network.stream(url, path, token, limit, { allowsCookies: !isStrict && !tokens.obtain, onText });
+    }
+    const webSocket = await network.connect(url, path, token, limit);
+    if (IS_BROWSER) this.#heardAt = now() + HANDSHAKE_MS - SILENCE_MS;
+    webSocket.addEventListener("open", () => onText(""));
+    for await (const message of messages(webSocket, limit.signal, Infinity)) onText(`${message}\n`);
+  }
+
+  /** Returns a function that takes the text of one connection, in parts of any size. @param {Limit} limit */
+  #splitter(limit) {
+    let rest = "";
+    return (/** @type {string} */ text) => {
+      if (limit.isAborted) return;
+      this.#heardAt = now();
+      this.onReceived(text.length);
+      try {
+        let start = 0;
+        for (let end = text.indexOf("\n"); end >= 0 && !limit.isAborted; end = text.indexOf("\n", start)) {
+          this.#take(parseLine(rest + text.slice(start, end)));
+          rest = "";
+          start = end + 1;
+        }
+        rest += text.slice(start);
+        if (rest.length > TEXT_CHARS_MAX) throw new Error(FOREIGN_RESPONSE);
+      } catch (error) {
+        limit.abort(error);
+      }
+      this.onNews();
+    };
+  }
+
+  /** @param {any} line */
+  #take(line) {
+    if (typeof line.revision !== "number") throw new Error(FOREIGN_RESPONSE);
+    this.#hasBegun = true;
+    this.#isNewToken = false;
+    if (line.type === "reset") {
+      [this.#lines, this.isCurrent] = [[], false];
+      return this.onReset();
+    }
+    const lines = this.#lines;
+    lines.push(line);
+    if (line.more) return;
+    if (line.type === "progress") [this.isCurrent, this.#failures] = [true, 0];
+    this.#lines = [];
+    this.onRevision(lines);
+  }
+
+  /** Timers run before the messages that have arrived during a stall, so only the second tick in silence ends a connection. */
+  #tick() {
+    const isSilent = now() - this.#heardAt > SILENCE_MS - 2 * TICK_MS;
+    this.onTick();
+    if (isSilent && this.#wasSilent) this.#connection?.abort(new Error(SILENT));
+    this.#wasSilent = isSilent;
+  }
+}
+
+/** Keeps reading while the program works, and merges the changes since the program's last state. */
+class Mirror extends Stream {
+  /** @type {Map<string, Value>} */
+  #keys = new Map();
+  /** @type {Map<string, number>} */
+  #revisions = new Map();
+  /** The last change of each key that the maps lack. @type {Map<string, any>} */
+  #changes = new Map();
+  /** True if the changes are the whole folder. */
+  #replacesAll = false;
+  #hasChanges = false;
+  /** @type {string | null} */
+  #stale = "the folder is not read yet";
+  /** The field `stale` of the program's last state. @type {string | null | undefined} */
+  #shownStale;
+  /** True if the program must get a state even without a change. */
+  #mustReport = false;
+  #heldUntil = 0;
+  #bookmarkAt = 0;
+  /** True if the next bookmark may have waited during a stall. */
+  #doubtsBookmark = false;
+  /** Times of the wall clock, because the steady clock may stop while the machine sleeps. */
+  #awakeAt = 0;
+  #stallEndedAt = 0;
+  #charsSinceStall = 0;
+  #charsSincePoll = 0;
+  #network;
+
+  /** @param {Access} access @param {string} selection @param {StreamOptions} options */
+  constructor(access, selection, options) {
+    super(access, selection, options);
+    this.#network = access.network;
+  }
+
+  query() {
+    [this.#doubtsBookmark, this.#awakeAt, this.#stallEndedAt] = [false, Date.now(), 0];
+    // A revision without its time may be that of another store, so the folder is read again.
+    return `&initial=true${this.time ? this.position() : "&since_time="}`;
+  }
+
+  /** @param {number} chars */
+  onReceived(chars) {
+    this.#noteStall();
+    this.#charsSincePoll += chars;
+    if (this.#awakeAt - this.#stallEndedAt > STALL_MS) return;
+    // A little text has fit into the buffers of the connection, so no more has waited on the server.
+    this.#charsSinceStall += chars;
+    if (this.#charsSinceStall >= BACKLOG_CHARS) this.#confirm();
+  }
+
+  /** @param {any[]} lines */
+  onRevision(lines) {
+    const { type, revision, time = "" } = lines[lines.length - 1];
+    [this.revision, this.time] = [revision, time];
+    if (type === "progress") return this.#onBookmark();
+    if (type === "synced") [this.#changes, this.#replacesAll] = [new Map(), true];
+    this.#hasChanges = true;
+    for (const line of lines) {
+      // Keys that come and go between two states must take no memory.
+      const isNeeded = line.type === "put" || (line.type === "delete" && !this.#replacesAll && this.#keys.has(line.key));
+      if (isNeeded) this.#changes.set(line.key, line);
+      else this.#changes.delete(line.key);
+    }
+  }
+
+  onReset() {
+    this.#report("changes are missing: reading the folder again");
+  }
+
+  /** @param {any} error */
+  onLost(error) {
+    if (error?.status === 410) this.time = "";
+    this.#report(String(error instanceof Error ? (error.cause ?? error.message) : error));
+  }
+
+  onTick() {
+    this.#noteStall();
+    // A member sends no bookmark while older changes wait for a slow connection.
+    if (now() - this.#bookmarkAt > SILENCE_MS + TICK_MS) this.#fallBehind(0);
+    this.onNews();
+  }
+
+  hasNews() {
+    const isFollowing = this.#stale === null || this.#stale === BEHIND;
+    return (this.#mustReport || (this.#hasChanges && isFollowing)) && !this.isEnded && now() >= this.#heldUntil;
+  }
+
+  /** Reads what has arrived while the program was busy. */
+  async catchUp() {
+    const deadline = now() + CATCH_UP_MS;
+    do {
+      this.#charsSincePoll = 0;
+      await this.#network.poll();
+    } while (this.#stale === null && this.#charsSincePoll >= BACKLOG_CHARS && now() < deadline);
+    this.#noteStall();
+    if (this.#charsSincePoll >= BACKLOG_CHARS) this.#fallBehind(0);
+  }
+
+  offer() {
+    return () => this.#nextState();
+  }
+
+  /** @returns {State} */
+  #nextState() {
+    const [keys, revisions] = [this.#keys, this.#revisions];
+    if (this.#replacesAll) for (const map of [keys, revisions]) map.clear();
+    for (const { type, key, value = "", revision } of this.#changes.values()) {
+      if (type === "put") {
+        keys.set(key, value);
+        revisions.set(key, revision);
+      } else for (const map of [keys, revisions]) map.delete(key);
+    }
+    this.#changes.clear();
+    [this.#replacesAll, this.#hasChanges, this.#mustReport, this.#shownStale] = [false, false, false, this.#stale];
+    return { keys, revisions, revision: this.revision, stale: this.#stale };
+  }
+
+  #onBookmark() {
+    if (this.#doubtsBookmark) return this.reconnect();
+    [this.#stale, this.#mustReport, this.#heldUntil, this.#bookmarkAt] = [null, this.#shownStale !== null, 0, now()];
+  }
+
+  /** @param {string} reason */
+  #report(reason) {
+    [this.#stale, this.#mustReport, this.#heldUntil] = [reason, true, 0];
+    this.onNews();
+  }
+
+  /** Makes a current mirror stale. The program learns of it only if no bookmark arrives within `graceMs`. @param {number} graceMs */
+  #fallBehind(graceMs) {
+    if (this.#stale !== null) return;
+    [this.#stale, this.#mustReport, this.#heldUntil] = [BEHIND, this.#shownStale !== BEHIND, now() + graceMs];
+  }
+
+  #noteStall() {
+    const stallMs = Date.now() - this.#awakeAt;
+    this.#awakeAt += stallMs;
+    if (stallMs > STALL_MS) [this.#stallEndedAt, this.#charsSinceStall] = [this.#awakeAt, 0];
+    // The connection may have died meanwhile, and its old messages would hide that.
+    if (stallMs > SILENCE_MS / 2) this.#confirm();
+  }
+
+  /** Gets a bookmark that is newer than a stall. A new connection has one as soon as it has caught up. */
+  #confirm() {
+    this.#fallBehind(CATCH_UP_MS);
+    // The first read of a large folder would never end if each stall began it anew.
+    if (this.isCurrent) this.reconnect();
+    else this.#doubtsBookmark = true;
+  }
+}
+
+/** Queues the changes of complete revisions, so that a lost connection never splits a revision. */
+class Watch extends Stream {
+  /** @type {Change[]} */
+  #changes = [];
+  #taken = 0;
+  /** The text that has arrived since the queue was empty. */
+  #unreadChars = 0;
+  #onEmpty = () => {};
+  #isStarted = false;
+  /** True after a member has not known the revision of a stale watch. It may only be behind, so it must ask its leader. */
+  #asksLeader = false;
+  #cluster;
+  #since;
+  #staleQuery;
+
+  /** @param {Cluster} cluster @param {string} selection @param {number | undefined} since @param {string} staleQuery */
+  constructor(cluster, selection, since, staleQuery) {
+    super(cluster, selection, { isStrict: true });
+    this.#cluster = cluster;
+    this.#since = since;
+    this.#staleQuery = staleQuery;
+  }
+
+  /** @param {AbortSignal} signal */
+  async prepare(signal) {
+    if (!this.#isStarted) {
+      // This read fixes the start before a connection can break, and reports a store that is out of reach.
+      const { revision, time = "" } = await this.#cluster.send(`/revision?stale=${Boolean(this.#staleQuery)}`, {}, { signal });
+      [this.revision, this.time] = this.#since === undefined ? [revision, time] : [this.#since, ""];
+      this.#isStarted = true;
+    }
+    if (!this.#isFull()) return;
+    await new Promise((resolve) => {
+      this.#onEmpty = () => resolve(null);
+    });
+  }
+
+  query() {
+    return this.position() + (this.#asksLeader ? "" : this.#staleQuery);
+  }
+
+  /** @param {number} chars */
+  onReceived(chars) {
+    this.#unreadChars += chars;
+  }
+
+  /** @param {any[]} lines */
+  onRevision(lines) {
+    const last = lines[lines.length - 1];
+    if (last.time || last.revision !== this.revision) this.time = last.time ?? "";
+    this.revision = last.revision;
+    if (last.type !== "progress") {
+      last.more = false;
+      for (const line of lines) this.#changes.push(line);
+    }
+    if (!this.hasNews()) this.#unreadChars = 0;
+    if (this.#isFull()) this.reconnect();
+  }
+
+  onReset() {
+    throw this.#gap();
+  }
+
+  /** @param {any} error */
+  onLost(error) {
+    this.#asksLeader = isRefused(error, "other_history") && Boolean(this.#staleQuery) && !this.#asksLeader;
+    if (isRefused(error, "compacted", "other_history") && !this.#asksLeader) throw this.#gap();
+    return this.#asksLeader;
+  }
+
+  hasNews() {
+    return this.#taken < this.#changes.length;
+  }
+
+  offer() {
+    const change = this.#changes[this.#taken];
+    return () => {
+      if (this.#changes[this.#taken] === change && ++this.#taken === this.#changes.length) {
+        this.#changes = [];
+        this.#taken = this.#unreadChars = 0;
+        this.#onEmpty();
+      }
+      return change;
+    };
+  }
+
+  #isFull() {
+    return this.hasNews() && this.#unreadChars >= UNREAD_CHARS_MAX;
+  }
+
+  #gap() {
+    const detail = `the changes after revision ${this.revision} are lost to a compaction or a restore: list the keys, and watch from that revision`;
+    return new Refused({ status: 410, code: "compacted", detail });
   }
 }
 
@@ -772,14 +1653,13 @@ async function* messages(socket, signal, silenceMs = SILENCE_MS) {
     socket.close(CLOSE_KEEPING);
     wake();
   };
-  const close = () => end("the server is silent");
+  const close = () => end(SILENT);
   socket.onopen = () => wake();
   socket.onerror = () => end(SOCKET_FAILED);
   socket.onclose = ({ code }) => end(`the WebSocket was closed with code ${code}`);
   socket.onmessage = ({ data }) => {
     if (reason) return;
-    // A revision must arrive completely, or a large one would never be applied.
-    if (unread.push(data) >= UNREAD_MAX && !data.includes('"more":true')) end("the consumer is too slow");
+    unread.push(data);
     wake();
   };
   signal?.addEventListener("abort", close);
@@ -787,7 +1667,7 @@ async function* messages(socket, signal, silenceMs = SILENCE_MS) {
     for (;;) {
       signal?.throwIfAborted();
       const text = unread.shift();
-      if (text !== undefined) yield parseLine(text);
+      if (text !== undefined) yield text;
       else if (reason) throw new Error(reason);
       else {
         const timer = startTimer(close, socket.readyState === WebSocket.CONNECTING ? HANDSHAKE_MS : silenceMs);
@@ -800,6 +1680,16 @@ async function* messages(socket, signal, silenceMs = SILENCE_MS) {
   } finally {
     signal?.removeEventListener("abort", close);
     close();
+  }
+}
+
+/** Returns the next message. An error closes the socket. @param {AsyncGenerator<string>} reports */
+async function nextLine(reports) {
+  try {
+    return parseLine((await reports.next()).value);
+  } catch (error) {
+    await reports.return(undefined);
+    throw error;
   }
 }
 
@@ -846,7 +1736,7 @@ async function hold(cluster, key, value, ttlMs) {
     } catch (error) {
       if (!isRefused(error, "changed", "not_found")) throw error;
       // A read costs a page less than a socket.
-      if (!IS_BROWSER || !(await cluster.get(key, { ...rules, isUrgent: true }))) await write(value, true);
+      if (!IS_BROWSER || !(await cluster.get(key, "", { ...rules, isUrgent: true }))) await write(value, true);
     }
   }
 
@@ -877,9 +1767,9 @@ async function hold(cluster, key, value, ttlMs) {
  */
 async function holdOverSocket(socket, ttlMs, signal) {
   const reports = messages(socket, signal, Math.max(ttlMs, 2000) / 2);
-  const { revision } = (await reports.next()).value;
+  const { revision } = await nextLine(reports);
   const drain = async () => {
-    for await (const _ of reports);
+    for await (const report of reports) parseLine(report);
   };
   return { revision, socket, ended: drain().catch((error) => error) };
 }
@@ -903,21 +1793,21 @@ async function holdOverSocket(socket, ttlMs, signal) {
 async function acquire(cluster, name, { holder, ttl, waitMs, signal }) {
   const [path, deadline] = [pathOf("/lock", { name, ttl, claim: randomText() }), now() + waitMs];
   const request = { method: "PUT", body: String(holder) };
-  const rules = { signal, isRepeatable: true, timeoutMs: LOCK_REQUEST_MS, shareMs: LOCK_REQUEST_MS };
+  const rules = { signal, isRepeatable: true, mayWait: true, timeoutMs: LOCK_REQUEST_MS, shareMs: LOCK_REQUEST_MS };
   let [sentAt, mayHaveKey, hasWaited, isTaken] = [0, false, false, false];
   /** @type {Attempt} */
   const attempt = (url, token, limit) => {
     sentAt = now();
     const remainingMs = Math.min(Math.max(Math.ceil(deadline - sentAt), 0), 2 * LOCK_REQUEST_MS);
-    return exchange(`${url}${path}&wait=${IS_BROWSER ? 0 : remainingMs}ms`, token, limit, request);
+    return cluster.network.exchange(url, `${path}&wait=${IS_BROWSER ? 0 : remainingMs}ms`, token, limit, request);
   };
   try {
     for (;;) {
       // An outage of the whole cluster ends even an unlimited wait.
-      const { url, token } = await cluster.queued(probe, { isRead: true, signal });
+      const { url, token } = await cluster.queued(cluster.probe, { isRead: true, signal });
       // Waiting requests would use up the six connections of a browser, so a socket waits, and a request takes over.
       const waitsInSocket = isTaken && now() < deadline;
-      const open = (/** @type {AbortSignal} */ limit) => cluster.sockets.connect(url, `${path}&hold`, token, limit);
+      const open = (/** @type {Limit} */ limit) => cluster.network.connect(url, `${path}&hold`, token, limit);
       const socket = waitsInSocket ? await awaitTurn(open, request.body, deadline, signal) : undefined;
       if (waitsInSocket && !socket) continue;
       const lock = await cluster.run(attempt, rules).catch((error) => {
@@ -943,16 +1833,16 @@ async function acquire(cluster, name, { holder, ttl, waitMs, signal }) {
 
 /**
  * Returns an open socket that has got its lock, or nothing. After a failure, the claim keeps its place.
- * @param {(signal: AbortSignal) => Promise<WebSocket>} open @param {string} holder @param {number} deadline
+ * @param {(limit: Limit) => Promise<WebSocket>} open @param {string} holder @param {number} deadline
  * @param {AbortSignal} [signal]
  */
 async function awaitTurn(open, holder, deadline, signal) {
   try {
     return await within(deadline - now(), signal, async (limit) => {
-      const socket = await within(LOCK_REQUEST_MS, limit, open);
+      const socket = await within(LOCK_REQUEST_MS, limit.signal, open);
       socket.addEventListener("open", () => socket.send(holder));
-      const reports = messages(socket, limit, LOCK_REQUEST_MS);
-      while ((await reports.next()).value.type !== "held");
+      const reports = messages(socket, limit.signal, LOCK_REQUEST_MS);
+      while ((await nextLine(reports)).type !== "held");
       return socket;
     });
   } catch (error) {
@@ -969,6 +1859,8 @@ function keepLock(cluster, { key, revision, ttl, sentAt }) {
   const expire = () => lose("may have expired: no renewal has succeeded in time");
   // The last tenth of the TTL allows for a late timer, and for clocks that run at different rates.
   const safeMs = ttl * 900;
+  // A renewal on a silent connection must not hold up the renewals of shorter locks.
+  const shareMs = Math.min(safeMs / 4, 2 * ATTEMPT_MS_MAX);
   let deadline = sentAt + safeMs;
 
   async function watchDeadline() {
@@ -981,7 +1873,7 @@ function keepLock(cluster, { key, revision, ttl, sentAt }) {
       await sleep(due - now(), signal);
       const began = now();
       try {
-        await renew(cluster, { key, revision }, { signal, timeoutMs: deadline - began, shareMs: safeMs / 4 });
+        await renew(cluster, { key, revision }, { signal, timeoutMs: deadline - began, shareMs });
         [deadline, due] = [began + safeMs, began + safeMs / 3];
       } catch (/** @type {any} */ error) {
         const isTokenLate = isDenied(error) && !cluster.tokens.isFinal(error);
@@ -1072,6 +1964,27 @@ function pathOf(path, query) {
   return `${path}?${given.map(([field, value]) => `${field}=${encodeURIComponent(String(value))}`).join("&")}`;
 }
 
+/** Returns the path of a list or a watch. @param {Names} prefix @param {Selection} selection */
+function selectionPath(prefix, { keys = [], match = [] }) {
+  const pairs = Object.entries({ prefix, key: keys, match }).flatMap(([field, names]) =>
+    [names].flat().map((name) => `${field}=${encodeURIComponent(checkName(field, name))}`),
+  );
+  // For a single key, the server would send its value instead of a list.
+  if (pairs.length === 1 && pairs[0].startsWith("key=")) pairs.push(pairs[0]);
+  return `/kv?${pairs.join("&")}`;
+}
+
+/** @param {ReadOptions} options */
+function readQuery({ revision, stale }) {
+  return (revision === undefined ? "" : `&revision=${checkInteger("revision", revision, 1)}`) + switchQuery("stale", stale);
+}
+
+/** @param {string} name @param {unknown} isOn */
+function switchQuery(name, isOn = false) {
+  if (typeof isOn !== "boolean") throw new TypeError(`${name} must be true or false`);
+  return isOn ? `&${name}=true` : "";
+}
+
 /**
  * Parses JSON. A value that is not UTF-8 becomes bytes, and such a name `base64:` and its base64.
  * @param {string} text
@@ -1132,6 +2045,12 @@ function checkKey(key) {
   throw new TypeError("a key must not be empty or end with a slash; to delete a folder, use a transaction");
 }
 
+/** @param {string} name @param {number} number @param {number} min */
+function checkInteger(name, number, min) {
+  if (Number.isSafeInteger(number) && number >= min) return number;
+  throw new TypeError(`${name} must be an integer of at least ${min}`);
+}
+
 /** @param {number | bigint} amount */
 function checkAmount(amount) {
   if (typeof amount === "bigint" || Number.isSafeInteger(amount)) return amount;
@@ -1183,6 +2102,12 @@ const isRecorded = (error) => isRefused(error, "changed", "exists", "has_lease",
 /** Version 1.2 has no code for this refusal. @type {(error: Problem) => boolean} */
 const isKeyUnsupported = ({ code, detail }) =>
   code === "idempotency_unsupported" || (code === "bad_request" && /idempotency_ttl|idempotency-key/.test(detail));
+/** @type {(status: number) => boolean} */
+const isSuccess = (status) => status >= 200 && status < 300;
+/** @type {(token: string) => Record<string, string>} */
+const headersFor = (token) => (token ? { Authorization: token } : /** @type {{}} */ ({}));
+/** @type {(url: string) => string} */
+const httpUrl = (url) => url.replace(/^ws(s?):/, "http$1:");
 const now = () => performance.now();
 /** `crypto.randomUUID` is missing on pages without TLS. */
 const randomText = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
@@ -1190,28 +2115,67 @@ const randomText = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 const startTimer = (action, ms) => setTimeout(action, Math.min(Math.max(Math.ceil(ms), 0), 2 ** 31 - 1));
 /** Resolves early if the signal aborts. @type {(ms: number, signal?: AbortSignal) => Promise<void>} */
 const sleep = (ms, signal) => within(ms, signal, () => new Promise(() => {})).catch(() => {});
+/** @type {(firstMs: number, failures: number, maxMs: number) => number} */
+const backOffMs = (firstMs, failures, maxMs) => Math.random() * Math.min(firstMs * 2 ** failures, maxMs);
 /** @type {(firstMs: number, failures: number, maxMs: number, signal?: AbortSignal) => Promise<void>} */
-const backOff = (firstMs, failures, maxMs, signal) =>
-  sleep(Math.random() * Math.min(firstMs * 2 ** failures, maxMs), signal);
+const backOff = (firstMs, failures, maxMs, signal) => sleep(backOffMs(firstMs, failures, maxMs), signal);
+
+/** Ends one action. An `AbortSignal` is costly for a short request, so it exists only on demand. */
+class Limit {
+  isAborted = false;
+  /** True if a part of a response has arrived since the last check. */
+  isReceiving = false;
+  /** @type {(() => void) | undefined} */
+  onAbort;
+  /** @type {AbortController | undefined} */
+  #controller;
+  #reject;
+
+  /** @param {(reason: unknown) => void} reject */
+  constructor(reject) {
+    this.#reject = reject;
+  }
+
+  get signal() {
+    this.#controller ??= new AbortController();
+    return this.#controller.signal;
+  }
+
+  /** @param {unknown} reason */
+  abort(reason) {
+    this.isAborted = true;
+    this.#reject(reason);
+    this.onAbort?.();
+    this.#controller ??= new AbortController();
+    this.#controller.abort(reason);
+  }
+}
 
 /**
- * Runs an action. After `ms`, or when `signal` aborts, aborts the action and fails without waiting for it.
- * @template T @param {number} ms @param {AbortSignal | undefined} signal @param {(signal: AbortSignal) => Promise<T>} action
+ * Runs an action. After `ms`, or when `signal` aborts, aborts the action and fails without waiting for it. While a response
+ * is arriving, the action may go on until `deadline`.
+ * @template T @param {number} ms @param {AbortSignal | undefined} signal @param {(limit: Limit) => Promise<T>} action
  * @returns {Promise<T>}
  */
-async function within(ms, signal, action) {
-  signal?.throwIfAborted();
-  const limit = new AbortController();
-  const abort = () => limit.abort(signal?.reason);
-  const timer = startTimer(() => limit.abort(new Error("the server is silent")), ms);
-  signal?.addEventListener("abort", abort);
-  try {
-    return await new Promise((resolve, reject) => {
-      limit.signal.addEventListener("abort", () => reject(limit.signal.reason));
-      action(limit.signal).then(resolve, reject);
-    });
-  } finally {
-    clearTimeout(timer);
-    signal?.removeEventListener("abort", abort);
-  }
+function within(ms, signal, action, deadline = 0) {
+  return new Promise((resolve, reject) => {
+    signal?.throwIfAborted();
+    const abort = () => limit.abort(signal?.reason);
+    const expire = () => {
+      if (!limit.isReceiving || now() >= deadline) return limit.abort(new Error(SILENT));
+      limit.isReceiving = false;
+      timer = startTimer(expire, Math.min(ms, deadline - now()));
+    };
+    /** @type {(settle: (outcome: any) => void) => (outcome: any) => void} */
+    const finish = (settle) => (outcome) => {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", abort);
+      settle(outcome);
+    };
+    const fail = finish(reject);
+    const limit = new Limit(fail);
+    let timer = ms === Infinity ? undefined : startTimer(expire, ms);
+    signal?.addEventListener("abort", abort);
+    action(limit).then(finish(resolve), fail);
+  });
 }

@@ -146,6 +146,36 @@ test("in a browser", async (suite) => {
     assert.equal(await run(`(await client.list("app/")).entries.length`), 8);
   });
 
+  await scenario("watches across a cut, and reads what has happened", async (run, proxy) => {
+    await run(`void (changes = client.watch("app/", { since: await client.put("app/a", "0") }), states = client.mirror("app/"))`);
+    for (const value of ["1", "2", "3"]) {
+      await direct.put("app/a", value);
+      assert.equal(await run("(await changes.next()).value.value"), value);
+      proxy.cut();
+    }
+    assert.equal(proxy.count(/^GET .*watch/), 0);
+    assert.deepEqual(await run(`(await client.history("app/a", { limit: 2 })).map(({ value }) => value)`), ["3", "2"]);
+    assert.equal(await run(`(await client.move("app/a", "app/b")).created`), 1);
+    await assert.rejects(run(`new Client("/", { tls: {} })`), /tls needs Node.js/);
+  });
+
+  await scenario("a mirror gives the newest state after the page was blocked, and after a timeout", async (run) => {
+    await run(`void (states = client.mirror("app/"), await states.next())`);
+    assert.equal(await run(`Promise.race([states.next(), new Promise((resolve) => setTimeout(resolve, 10, "late"))])`), "late");
+    // Synchronous requests block the page while it writes.
+    const state = await run(`(async (token) => {
+      for (let n = 1; n <= 50; n++) {
+        const request = new XMLHttpRequest();
+        request.open("PUT", "/kv/app/n", false);
+        request.setRequestHeader("Authorization", token);
+        request.send(String(n));
+      }
+      for (const end = Date.now() + 2100; Date.now() < end; );
+      for await (const { keys, stale } of states) if (!stale) return keys.get("app/n");
+    })(await client.token())`);
+    assert.equal(state, "50");
+  });
+
   await scenario("waits for a lock in order, without using up the connections", async (run, proxy) => {
     const queue = async () => (await direct.list("app/lock/")).entries;
     const lock = await direct.lock("app/lock", { ttl: 600 });

@@ -31,11 +31,11 @@ test("one member", async (suite) => {
     await lock.release();
   });
 
-  await scenario("lets no cache answer", async (client, _, context) => {
+  await scenario("does not use fetch, which a framework may answer from its cache", async (client, _, context) => {
     const { mock } = context.mock.method(globalThis, "fetch");
     await client.add("a/n");
     for await (const _state of client.mirror("a/")) break;
-    assert.deepEqual(new Set(mock.calls.map((each) => each.arguments[1].cache)), new Set(["no-store"]));
+    assert.equal(mock.callCount(), 0);
   });
 
   await scenario("puts, gets and deletes with conditions", async (client) => {
@@ -81,6 +81,22 @@ test("one member", async (suite) => {
       () => client.transaction([{ add: "a/k", value: 2 ** 60 }]),
       () => client.add("a/k", 0.5),
       () => client.add("a/k", 2 ** 53),
+      ...[0, -1, 1.5, "1", Number.NaN].flatMap((number) => [
+        () => client.get("a/k", { revision: number }),
+        () => client.list("a/", { revision: number }),
+        () => client.list("a/", { limit: number }),
+        () => client.history("a/k", { limit: number }),
+        () => client.copy("a/k", "a/l", { revision: number }),
+      ]),
+      () => client.get("a/k", { stale: "false" }),
+      () => client.list("a/", { next: 1 }),
+      () => client.list("a/", { keys: [1] }),
+      () => client.copy("a/k"),
+      () => client.copy(undefined, "a/k"),
+      () => client.move("a/k", "a/l", { revision: 1 }),
+      async () => client.watch("a/", { since: -1 }),
+      async () => client.watch("a/", { prev: 1 }),
+      async () => client.watch(undefined),
       () => client.hold("a/k", "v", { ttl: 0 }),
       () => client.lock("a/k", { wait: -1 }),
       async () => new Client([]),
@@ -111,6 +127,49 @@ test("one member", async (suite) => {
     const conflict = async () => String(await direct.put("a/n", "other"));
     await assert.rejects(new Client(url, { timeout: 1 }).update("a/n", conflict), Refused);
     assert.equal((await direct.get("a/n")).value, "other");
+  });
+
+  await scenario("concurrent updates of one key take turns, and the wait does not count", async (_, proxy) => {
+    const client = new Client(proxy.url, { timeout: 10 });
+    await Promise.all(Array.from({ length: 1000 }, () => client.update("a/n", increment)));
+    assert.deepEqual([(await direct.get("a/n")).value, proxy.count(/^GET/), new Set(proxy.keys).size], ["1000", 1000, 1000]);
+  });
+
+  await scenario("updates of two clients all succeed, long after their timeout", async (_, __, context) => {
+    // Each attempt takes 0.5 s of this clock.
+    let skippedMs = 0;
+    const real = performance.now.bind(performance);
+    context.mock.method(performance, "now", () => real() + skippedMs);
+    const slowly = (old) => {
+      skippedMs += 500;
+      return increment(old);
+    };
+    const clients = [new Client(url, PATIENT), new Client(url, PATIENT)];
+    await Promise.all(clients.flatMap((client) => Array.from({ length: 200 }, () => client.update("a/n", slowly))));
+    assert.equal((await direct.get("a/n")).value, "400");
+  });
+
+  await scenario("an update that throws, hangs or conflicts does not stop the others", async () => {
+    const client = new Client(url, { timeout: 3 });
+    const thrown = assert.rejects(client.update("a/n", () => assert.fail("own error")), /own error/);
+    client.update("a/n", () => new Promise(() => {}));
+    assert.equal((await client.update("a/n", increment)).value, "1");
+    await thrown;
+    const order = [];
+    const conflictOnce = async (old) => {
+      if (order.push("first") === 1) await direct.put("a/n", "5");
+      return increment(old);
+    };
+    await Promise.all([client.update("a/n", conflictOnce), client.update("a/n", (old) => order.push("second") && increment(old))]);
+    assert.deepEqual([order, (await direct.get("a/n")).value], [["first", "second", "first"], "7"]);
+  });
+
+  await scenario("waiting updates fail together in an outage", async (_, proxy) => {
+    proxy.inject(/./, faults.hang, Infinity);
+    const client = new Client(proxy.url, { timeout: 0.5 });
+    const updates = Array.from({ length: 100 }, () => client.update("a/n", increment));
+    await Promise.all(updates.map((update) => assert.rejects(update, refused("unreachable"))));
+    assert.ok(proxy.count(/./) < 10, `${proxy.count(/./)} requests`);
   });
 
   await scenario("adds without rounding", async (client) => {

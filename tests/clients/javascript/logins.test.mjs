@@ -78,6 +78,23 @@ test("with authentication", async (suite) => {
     await setPassword(url, "secret");
   });
 
+  await scenario("a watch logs in again without a gap, and a new password ends it", async (proxy) => {
+    const client = new Client(proxy.url, { ...ALICE, ...PATIENT });
+    await assert.rejects(client.watch("other/").next(), { code: "forbidden" });
+    const changes = client.watch("app/w", { since: await client.put("app/w", "start") });
+    for (const value of ["one", "two", "three"]) {
+      await early.put("app/w", value);
+      assert.equal((await changes.next()).value.value, value);
+      await setPassword(url, "secret");
+      proxy.cut();
+    }
+    await setPassword(url, "other");
+    proxy.cut();
+    await assert.rejects(changes.next(), UNAUTHENTICATED);
+    assert.equal((await changes.next()).done, true);
+    await setPassword(url, "secret");
+  });
+
   await scenario("uses a token, and reads a token file again", async (proxy, context) => {
     const [token, tokenFile] = [await tokenOf(url, "alice"), join(support.temporaryDirectory(context), "token")];
     const [fixed, rotating] = [new Client(proxy.url, { token }), new Client(proxy.url, { tokenFile })];
@@ -133,8 +150,10 @@ test("with authentication", async (suite) => {
     for (const options of [ALICE, { token }]) {
       await assert.rejects(new Client(proxy.url, options).put("app/k", "v"), { name: "Refused", code: "redirect" });
     }
+    for await (const { stale } of new Client(proxy.url, { token }).mirror("app/")) {
+      assert.match(stale, /redirect/);
+      break;
+    }
     assert.deepEqual(headers, []);
-    await assert.rejects(new Client(proxy.url, { token }).mirror("app/").next(), UNAUTHENTICATED);
-    assert.deepEqual(headers, [undefined]);
   });
 });

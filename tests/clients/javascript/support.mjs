@@ -1,12 +1,15 @@
-// Members of revgate, a proxy with faults, and waiting for conditions.
+// Members of revgate, proxies with faults, and waiting for conditions.
+// With TLS_KEY, members and proxies use TLS, with the certificate in NODE_EXTRA_CA_CERTS.
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
-import { createServer, request } from "node:http";
-import { connect } from "node:net";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import tls from "node:tls";
 import { fileURLToPath } from "node:url";
 
 export const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
@@ -14,7 +17,14 @@ export const ALICE = { user: "alice", password: "secret" };
 /** Long enough for a busy machine. Tests of the timeout itself set a short one. */
 export const PATIENT = { timeout: 60 };
 
-export const freeUrl = () => `http://127.0.0.1:${Number(execFileSync(join(ROOT, "tests/free-port")))}`;
+const { TLS_KEY, NODE_EXTRA_CA_CERTS: CERTIFICATE } = process.env;
+const SCHEME = TLS_KEY ? "https" : "http";
+const TLS_FLAGS = TLS_KEY ? [`--cert-file=${CERTIFICATE}`, `--key-file=${TLS_KEY}`] : [];
+const IDENTITY = TLS_KEY ? { cert: readFileSync(CERTIFICATE), key: readFileSync(TLS_KEY) } : {};
+const { createServer, request } = TLS_KEY ? https : http;
+const { connect } = TLS_KEY ? tls : net;
+
+export const freeUrl = (scheme = SCHEME) => `${scheme}://127.0.0.1:${Number(execFileSync(join(ROOT, "tests/free-port")))}`;
 
 export async function until(condition) {
   for (const deadline = Date.now() + 60_000; Date.now() < deadline; await sleep(20)) {
@@ -31,15 +41,15 @@ export function temporaryDirectory(context) {
 }
 
 /** Starts a cluster that ends with the test. */
-export async function startMembers(context, size = 1, ...options) {
-  const members = Array.from({ length: size }, (_, index) => ({ name: `m${index}`, url: freeUrl(), peer: freeUrl() }));
+export async function startMembers(context, size = 1, { scheme = SCHEME, options = TLS_FLAGS, otherUrls = [] } = {}) {
+  const members = Array.from({ length: size }, (_, index) => ({ name: `m${index}`, url: freeUrl(scheme), peer: freeUrl("http") }));
   context.after(() => Promise.all(members.map((member) => member.kill())));
   const directory = temporaryDirectory(context);
   const cluster = members.map(({ name, peer }) => `${name}=${peer}`).join();
   for (const member of members) {
     const flags = [
       ...[`--name=${member.name}`, `--data-dir=${join(directory, member.name)}`, "--bcrypt-cost=4"],
-      ...[`--listen-client-urls=${member.url}`, `--listen-peer-urls=${member.peer}`],
+      ...[`--listen-client-urls=${[member.url, ...otherUrls]}`, `--listen-peer-urls=${member.peer}`],
       ...[`--initial-advertise-peer-urls=${member.peer}`, `--initial-cluster=${cluster}`],
     ];
     member.child = spawn(process.env.REVGATE, ["serve", ...flags, ...options], { stdio: "ignore" });
@@ -107,7 +117,7 @@ export async function startProxy(context, target) {
     if (rule) rule.times--;
     return rule?.fault;
   };
-  const server = createServer(async (incoming, response) => {
+  const server = createServer(IDENTITY, async (incoming, response) => {
     const { method, url, headers } = incoming;
     seen.push(`${method} ${url}`);
     if (headers["idempotency-key"]) keys.push(JSON.parse(headers["idempotency-key"]));
@@ -151,7 +161,7 @@ export async function startProxy(context, target) {
   await once(server.listen(0, "127.0.0.1"), "listening");
   context.after(() => cut(server.close()));
   return {
-    url: `http://127.0.0.1:${server.address().port}`,
+    url: `${SCHEME}://127.0.0.1:${server.address().port}`,
     server,
     /** The idempotency key of each request that had one. */
     keys,
@@ -163,4 +173,39 @@ export async function startProxy(context, target) {
     mend: () => rules.splice(0),
     count: (pattern) => seen.filter((line) => pattern.test(line)).length,
   };
+}
+
+/** Starts a proxy for TCP. After `forget`, its open connections pass nothing and stay open, as behind a NAT that has restarted. */
+export async function startBalancer(context, target) {
+  const [clients, forgotten] = [new Set(), new WeakSet()];
+  let accepted = 0;
+  const server = net.createServer({ noDelay: true }, (client) => {
+    const member = net.connect({ port: new URL(target).port, host: "127.0.0.1", noDelay: true });
+    accepted++;
+    clients.add(client);
+    client.on("data", (data) => forgotten.has(client) || member.write(data));
+    member.on("data", (data) => forgotten.has(client) || client.write(data));
+    client.on("error", () => {}).on("close", () => clients.delete(client) && member.destroy());
+    member.on("error", () => {}).on("close", () => forgotten.has(client) || client.end());
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  context.after(() => {
+    server.close();
+    for (const client of clients) client.destroy();
+  });
+  return {
+    url: `${new URL(target).protocol}//127.0.0.1:${server.address().port}`,
+    accepted: () => accepted,
+    /** Returns the number of forgotten connections that the client has not closed. */
+    dead: () => [...clients].filter((client) => forgotten.has(client)).length,
+    forget() {
+      for (const client of clients) forgotten.add(client);
+    },
+  };
+}
+
+/** Runs a module with `Client` and `mirror` in another process, and returns its output. This process is blocked meanwhile. */
+export function runBlocking(program, ...flags) {
+  const module = `import { Client, mirror } from "${ROOT}/clients/javascript/revgate.mjs"; ${program}`;
+  return execFileSync(process.execPath, [...flags, "--input-type=module", "-e", module], { encoding: "utf8", timeout: 120_000 });
 }

@@ -1,5 +1,5 @@
 // A strict TypeScript program that uses the installed package. It is checked, not run.
-import { Client, type Entry, type Held, type Lock, mirror, OutcomeUnknown, Refused, type State } from "revgate";
+import { type Change, Client, type Copied, type Entry, type Held, type Lock, mirror, OutcomeUnknown, Refused, type State } from "revgate";
 
 const client = new Client(["http://localhost:2379"], { user: "alice", password: "secret", timeout: 5 });
 const entry: Entry | undefined = await client.get("a");
@@ -15,6 +15,16 @@ await client.transaction([{ delete: "a" }], [], { idempotencyKey: "order-1" });
 const held: Held = await client.hold("a", "value");
 const lock: Lock = await client.lock("a", { wait: 0, signal: held.signal });
 const states: AsyncIterable<State>[] = [client.mirror("a/", { signal: lock.signal }), mirror("/", "a/")];
+const page = await client.list(["a/", "b/"], { match: "*", limit: 10, stale: true });
+await client.list("a/", { next: page.next, revision: (await client.get("a", { revision }))?.revision });
+const versions: Change[] = await client.history("a", { limit: 1 });
+const copied: Copied[] = [await client.copy("a/", "b/", { replace: true, except: ["c"] }), await client.move("a", "b")];
+for await (const change of client.watch("a/", { since: page.revision, prev: true })) {
+  if (change.type === "put") console.log(change.value.length, change.prev?.value, change.more, versions, copied);
+  // @ts-expect-error A deletion has no value.
+  else console.log(change.value.length);
+}
+new Client("https://localhost:2379", { tls: { ca: new Uint8Array(1), cert: "", key: "" } });
 console.log(existed, updated, entries, sum, results[0]?.value, results[0]?.omitted, states);
 
 try {
