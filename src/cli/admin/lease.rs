@@ -1,6 +1,9 @@
 //! `revgate lease`.
 
+use std::pin::pin;
+
 use clap::Subcommand;
+use futures_util::TryStreamExt as _;
 use serde_json::json;
 
 use crate::{
@@ -58,9 +61,9 @@ pub(super) async fn run(client: &Client, action: LeaseAction, is_json: bool) -> 
 
 async fn list(client: &Client, is_json: bool) -> Result<(), CommandError> {
     let mut rows = Vec::new();
-    for id in leases::list(client).await? {
-        let status = leases::status(client, id, true).await?;
-        let (ttl, full_ttl, keys) = (status.ttl, status.granted_ttl, status.keys.len());
+    let mut statuses = pin!(leases::statuses(client, leases::list(client).await?, true));
+    while let Some(status) = statuses.try_next().await? {
+        let (id, ttl, full_ttl, keys) = (status.id, status.ttl, status.granted_ttl, status.keys.len());
         if is_json {
             write_json(&json!({ "lease": id.to_string(), "ttl": ttl, "granted_ttl": full_ttl, "keys": keys }))?;
         } else {

@@ -1,4 +1,5 @@
-//! Requests to members. Each request has its own connection, so a lost connection affects only one request.
+//! Requests to members. Each request has its own connection, so a lost connection affects only one request. Only the
+//! reads of `many.rs` use a connection again.
 //!
 //! The client uses hyper directly. reqwest costs more for each request, and its URLs resolve `..` in a path.
 
@@ -38,7 +39,7 @@ use super::{
     messages::{decode, encode},
 };
 use crate::{
-    api::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT, JsonMessage, JsonObject, JsonValue},
+    api::{HINT_BRIEF, HINT_HEADER, JsonMessage, JsonObject, JsonValue},
     base::{
         input::text::read_token,
         proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse},
@@ -47,7 +48,7 @@ use crate::{
 };
 
 /// Maximum size of a response that is read into memory, in bytes.
-const BUFFERED_RESPONSE_BYTES_MAX: usize = 1 << 30;
+pub(super) const BUFFERED_RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// Part of a page that an error shows, in bytes.
 const SHOWN_PAGE_BYTES_MAX: usize = 1_000;
 /// Maximum time to wait for a member before the request is sent to the next one.
@@ -55,6 +56,16 @@ pub(super) const FAILOVER_MAX: Duration = Duration::from_secs(5);
 
 /// Further headers of a request.
 pub(super) type Headers<'a> = &'a [(&'static str, &'a str)];
+
+/// The end of a connection that sends requests.
+pub(super) type Sender = http1::SendRequest<Full<Bytes>>;
+
+/// A connection that waits for its next request.
+#[derive(Debug)]
+pub(super) struct IdleConnection {
+    pub(super) member: usize,
+    pub(super) sender: Sender,
+}
 
 /// Client of one or more members of a cluster.
 #[derive(Debug)]
@@ -71,6 +82,7 @@ pub(in crate::cli) struct Client {
     has_stale_reads: bool,
     /// True if the watches of this client only read the history.
     is_brief: bool,
+    pub(super) idle: Mutex<Vec<IdleConnection>>,
     pub(in crate::cli) adviser: Adviser,
 }
 
@@ -94,6 +106,7 @@ impl Client {
             timeout: flags.command_timeout,
             has_stale_reads: false,
             is_brief: false,
+            idle: Mutex::default(),
             adviser: flags.adviser(),
         })
     }
@@ -119,23 +132,22 @@ impl Client {
 
     /// Reads keys. The client sets the field `serializable`, which must be false in `request`.
     pub(in crate::cli) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, ClientError> {
-        self.range_with(request, &[]).await
+        decode(&self.read_body(self.open_range(request, &[]).await?).await?)
     }
 
-    /// Like [`Client::range`], but the response may lack the count, which can cost far more than a page.
-    pub(in crate::cli) async fn page(&self, request: &RangeRequest) -> Result<RangeResponse, ClientError> {
-        self.range_with(request, &[(HINT_HEADER, HINT_NO_COUNT)]).await
-    }
-
-    async fn range_with(&self, request: &RangeRequest, headers: Headers<'_>) -> Result<RangeResponse, ClientError> {
+    /// Like [`Client::range`], but returns the response as soon as it begins.
+    pub(super) async fn open_range(
+        &self,
+        request: &RangeRequest,
+        headers: Headers<'_>,
+    ) -> Result<Response<Incoming>, ClientError> {
         let mut body = Vec::new();
         let mut object = JsonObject::begin(&mut body);
         request.write_fields(&mut object);
         JsonValue::write(&self.has_stale_reads, object.name("serializable"));
         object.end();
         let body = Bytes::from(body);
-        let response = self.try_members(|| self.request(Method::POST, "/v3/kv/range", body.clone(), headers)).await?;
-        decode(&self.read_body(response).await?)
+        self.try_members(|| self.request(Method::POST, "/v3/kv/range", body.clone(), headers)).await
     }
 
     /// Sends a request that can be repeated, and decodes its response. If a member fails, sends the request to the next
@@ -312,7 +324,26 @@ impl Client {
         body: Bytes,
         headers: Headers<'_>,
     ) -> Result<Response<Incoming>, ClientError> {
-        let MemberUrl { authority, host, base } = &self.urls[member];
+        let request = self.http_request(member, method, path, body, headers)?;
+        let exchange =
+            async { Ok::<_, ClientError>(self.handshake(member, stream).await?.send_request(request).await?) };
+        let response = time::timeout(self.timeout, exchange).await.map_err(|_| self.timed_out(self.timeout))?;
+        response.map_err(|error| {
+            let tls = self.certificates.as_ref().map(Certificates::current);
+            error.explained(&self.urls[member].authority, tls.as_ref())
+        })
+    }
+
+    /// Returns a request to a member, with the credentials of the client.
+    pub(super) fn http_request(
+        &self,
+        member: usize,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        headers: Headers<'_>,
+    ) -> Result<Request<Full<Bytes>>, ClientError> {
+        let MemberUrl { host, base, .. } = &self.urls[member];
         let mut request = Request::builder().method(method).uri(format!("{base}{path}")).header(HOST, host);
         request = request.header(CONTENT_TYPE, "application/json");
         for (name, value) in headers.iter().chain(self.is_brief.then_some(&(HINT_HEADER, HINT_BRIEF))) {
@@ -322,15 +353,15 @@ impl Client {
             let scheme = if self.token_file.is_some() { "Bearer " } else { "" };
             request = request.header(AUTHORIZATION, format!("{scheme}{token}"));
         }
-        let request = request.body(Full::new(body)).map_err(|error| ClientError::Flags(error.to_string()))?;
-        let tls = self.certificates.as_ref().map(Certificates::current);
-        let exchange = async {
-            let Some(tls) = &tls else { return exchange(stream, request).await };
-            let host = authority.rsplit_once(':').map_or("", |(host, _)| host);
-            exchange(tls.connect(host, stream).await.map_err(unreachable(authority))?, request).await
-        };
-        let response = time::timeout(self.timeout, exchange).await.map_err(|_| self.timed_out(self.timeout))?;
-        response.map_err(|error| error.explained(authority, tls.as_ref()))
+        request.body(Full::new(body)).map_err(|error| ClientError::Flags(error.to_string()))
+    }
+
+    /// Starts HTTP on a new connection to a member, over TLS if the client uses it.
+    pub(super) async fn handshake(&self, member: usize, stream: TcpStream) -> Result<Sender, ClientError> {
+        let Some(tls) = self.certificates.as_ref().map(Certificates::current) else { return start_http(stream).await };
+        let authority = &self.urls[member].authority;
+        let host = authority.rsplit_once(':').map_or("", |(host, _)| host);
+        start_http(tls.connect(host, stream).await.map_err(unreachable(authority))?).await
     }
 
     /// Returns the token of the last login, or the current one in the file.
@@ -433,14 +464,11 @@ fn unreachable(authority: &str) -> impl Fn(io::Error) -> ClientError {
     move |source| ClientError::Unreachable { authority: authority.to_owned(), source }
 }
 
-async fn exchange<Io>(stream: Io, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, ClientError>
-where
-    Io: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The task ends when the response is read or dropped. Its errors also appear in the response.
+async fn start_http(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Result<Sender, ClientError> {
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // The task ends when the sender is dropped, and the response is read or dropped. Its errors appear in the response.
     tokio::spawn(connection.with_upgrades());
-    Ok(sender.send_request(request).await?)
+    Ok(sender)
 }
 
 /// Converts an unsuccessful response to an error.

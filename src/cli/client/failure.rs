@@ -97,6 +97,11 @@ impl ClientError {
         self.is(&ApiError::TokenEnded)
     }
 
+    /// Returns true if the user lacks the permission for a request.
+    pub(super) fn is_denied(&self) -> bool {
+        matches!(self, ClientError::Refused { status: 403, .. })
+    }
+
     /// Returns true if the revision of a read is compacted.
     pub(in crate::cli) fn is_compacted(&self) -> bool {
         self.is(&ApiError::Compacted)

@@ -1,7 +1,11 @@
 //! Leases: requests that several commands use.
 
+use futures_util::Stream;
+
 use super::{Client, ClientError, CommandError, decode_line, encode};
 use crate::base::{input::Id, proto::etcdserverpb as pb};
+
+const STATUS_PATH: &str = "/v3/lease/timetolive";
 
 /// Returns true if the lease exists. In its last second, its remaining lifetime is 0. After that, it is negative.
 pub(in crate::cli) fn exists(status: &pb::LeaseTimeToLiveResponse) -> bool {
@@ -53,7 +57,16 @@ pub(in crate::cli) async fn status(
     id: i64,
     keys: bool,
 ) -> Result<pb::LeaseTimeToLiveResponse, ClientError> {
-    client.call("/v3/lease/timetolive", &pb::LeaseTimeToLiveRequest { id, keys }).await
+    client.call(STATUS_PATH, &pb::LeaseTimeToLiveRequest { id, keys }).await
+}
+
+/// Like [`status`], for many leases, in the order of `ids`. etcd's API has no request for several.
+pub(in crate::cli) fn statuses(
+    client: &Client,
+    ids: Vec<i64>,
+    keys: bool,
+) -> impl Stream<Item = Result<pb::LeaseTimeToLiveResponse, ClientError>> {
+    client.call_each(STATUS_PATH, ids.into_iter().map(move |id| pb::LeaseTimeToLiveRequest { id, keys }))
 }
 
 /// Renews a lease. Returns its lifetime in seconds, or 0 if it does not exist.

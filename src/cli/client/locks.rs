@@ -1,5 +1,9 @@
 //! Locks: requests that tell their keys from other keys.
 
+use std::pin::pin;
+
+use futures_util::{StreamExt as _, stream};
+
 use super::{Client, ClientError};
 use crate::{
     base::proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
@@ -11,25 +15,40 @@ pub(in crate::cli) fn proof(entry: &KeyValue) -> Option<LockProof> {
     LockKey::parse(&entry.key)?.proof(entry.lease, entry.version)
 }
 
-/// Returns true if an entry that was read at `revision` belongs to a lock. Revision 0 is the current one.
-pub(in crate::cli) async fn is_lock(client: &Client, entry: &KeyValue, revision: i64) -> Result<bool, ClientError> {
-    match proof(entry) {
-        None => Ok(false),
-        Some(LockProof::Complete) => Ok(true),
-        Some(LockProof::Missing(other)) => match read(client, &other, revision).await {
-            // A permission for one key does not reveal if that key is a lock.
-            Err(ClientError::Refused { status: 403, .. }) => Ok(false),
-            other => Ok(other?.is_none()),
-        },
-        Some(LockProof::FirstLease(lease)) => match read(client, &entry.key, entry.create_revision).await {
-            Err(error) if error.is_compacted() => Ok(true),
-            first => Ok(first?.is_some_and(|first| first.lease == lease)),
-        },
+/// Returns for each entry, with the revision at which it was read, if it belongs to a lock. Revision 0 is the current
+/// one.
+pub(in crate::cli) async fn are_locks(client: &Client, entries: &[(&KeyValue, i64)]) -> Result<Vec<bool>, ClientError> {
+    let mut are_locks = vec![false; entries.len()];
+    let (mut open_proofs, mut reads) = (Vec::new(), Vec::new());
+    for (index, (entry, revision)) in entries.iter().enumerate() {
+        let Some(proof) = proof(entry) else { continue };
+        are_locks[index] = true;
+        reads.push(match &proof {
+            LockProof::Complete => continue,
+            LockProof::Missing(other) => {
+                RangeRequest { key: other.clone().into(), revision: *revision, keys_only: true, ..Default::default() }
+            }
+            LockProof::FirstLease(_) => {
+                RangeRequest { key: entry.key.clone(), revision: entry.create_revision, ..Default::default() }
+            }
+        });
+        open_proofs.push((index, proof));
     }
+    let mut results = pin!(stream::iter(open_proofs).zip(client.read_each(&reads)));
+    while let Some(((index, proof), read)) = results.next().await {
+        are_locks[index] = holds(&proof, read.map(|mut response| response.kvs.pop()))?;
+    }
+    Ok(are_locks)
 }
 
-/// Reads a key at a revision. Revision 0 is the current one.
-pub(in crate::cli) async fn read(client: &Client, key: &[u8], revision: i64) -> Result<Option<KeyValue>, ClientError> {
-    let request = RangeRequest { key: key.to_vec().into(), revision, ..Default::default() };
-    Ok(client.range(&request).await?.kvs.into_iter().next())
+/// Returns true if the result of its read meets a condition.
+fn holds(proof: &LockProof, read: Result<Option<KeyValue>, ClientError>) -> Result<bool, ClientError> {
+    match (proof, read) {
+        (LockProof::Complete, _) => Ok(true),
+        // A permission for one key does not reveal if that key is a lock.
+        (LockProof::Missing(_), Err(error)) if error.is_denied() => Ok(false),
+        (LockProof::Missing(_), other) => Ok(other?.is_none()),
+        (LockProof::FirstLease(_), Err(error)) if error.is_compacted() => Ok(true),
+        (LockProof::FirstLease(lease), first) => Ok(first?.is_some_and(|first| first.lease == *lease)),
+    }
 }

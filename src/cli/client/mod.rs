@@ -13,7 +13,9 @@ pub(super) mod leading_options;
 pub(super) mod leases;
 mod lines;
 pub(super) mod locks;
+mod many;
 mod messages;
+mod page;
 mod password;
 mod plain_watch;
 mod retry;
@@ -31,6 +33,7 @@ pub(super) use self::{
     flags::ClientFlags,
     lines::Lines,
     messages::{Change, decode_line, encode, put_if},
+    page::Page,
     password::{read_password, read_piped_password},
     retry::{despite_outage, despite_overload},
     warnings::Warnings,

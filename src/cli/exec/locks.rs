@@ -2,9 +2,14 @@
 //!
 //! The store has no list of locks. This command finds them through the names of all keys that the user may read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    pin::pin,
+};
 
+use bytes::Bytes;
 use clap::Args;
+use futures_util::TryStreamExt as _;
 
 use crate::{
     api::{entry_json, json_write},
@@ -19,7 +24,8 @@ use crate::{
     cli::{
         client::{
             Client, ClientError, ClientFlags, CommandError,
-            locks::{is_lock, read},
+            locks::{are_locks, proof},
+            steps::V3_STEPS_MAX,
         },
         keys::{Pages, Target, columns, shown, write_object},
         output::write,
@@ -40,9 +46,8 @@ pub(in crate::cli) struct LocksFlags<const LAZY: bool = true> {
 
 pub(super) async fn run(client: Client, flags: &LocksFlags) -> Result<(), CommandError> {
     let mut rows = Vec::new();
-    for (name, keys) in candidates(&client).await? {
-        let queue = queue(&client, keys).await?;
-        // The lock may have been released in the meantime.
+    for (name, mut queue) in queues(&client, candidates(&client).await?).await? {
+        sort::by_key(&mut queue, |entry| entry.create_revision);
         let Some((holder, waiting)) = queue.split_first() else { continue };
         let holder_name = if holder.value.is_empty() { "-".to_owned() } else { shown(&holder.value) };
         if flags.json {
@@ -63,20 +68,20 @@ pub(super) async fn run(client: Client, flags: &LocksFlags) -> Result<(), Comman
     Ok(())
 }
 
-/// Returns the keys that may belong to locks, by the name of the lock.
-async fn candidates(client: &Client) -> Result<BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>, ClientError> {
-    let mut locks: BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>> = BTreeMap::new();
+/// Returns the keys that may belong to locks. This read cannot decide, because etcd 3.7 omits the leases.
+async fn candidates(client: &Client) -> Result<BTreeSet<Bytes>, ClientError> {
+    let mut keys = BTreeSet::new();
     for range in readable_ranges(client).await? {
         let mut pages = Pages::of(client, range, 0, true);
         while let Some(page) = pages.next().await? {
-            for entry in &page {
-                if let Some(key) = LockKey::parse(&entry.key).filter(|key| entry.lease != 0 || key.may_be_detached()) {
-                    locks.entry(key.lock.to_vec()).or_default().insert(entry.key.to_vec());
+            for entry in page {
+                if LockKey::parse(&entry.key).is_some_and(|key| entry.lease != 0 || key.may_be_detached()) {
+                    keys.insert(entry.key);
                 }
             }
         }
     }
-    Ok(locks)
+    Ok(keys)
 }
 
 /// Returns all keys, or else the ranges that the roles of the user may read.
@@ -96,16 +101,26 @@ async fn readable_ranges(client: &Client) -> Result<Vec<RangeRequest>, ClientErr
     Ok(ranges)
 }
 
-/// Returns the entries of the keys that belong to a lock. The first one belongs to the holder.
-async fn queue(client: &Client, keys: BTreeSet<Vec<u8>>) -> Result<Vec<KeyValue>, ClientError> {
-    let mut queue = Vec::new();
-    for key in keys {
-        if let Some(entry) = read(client, &key, 0).await?
-            && is_lock(client, &entry, 0).await?
-        {
-            queue.push(entry);
+/// Returns the entries of the keys that belong to locks, by the name of the lock.
+async fn queues(client: &Client, keys: BTreeSet<Bytes>) -> Result<BTreeMap<Vec<u8>, Vec<KeyValue>>, ClientError> {
+    let mut queues: BTreeMap<Vec<u8>, Vec<KeyValue>> = BTreeMap::new();
+    // Keys that only look like locks can have large values, so few are in memory at a time.
+    for batch in Vec::from_iter(keys).chunks(V3_STEPS_MAX) {
+        for entry in read_lock_keys(client, batch).await? {
+            let Some(key) = LockKey::parse(&entry.key) else { continue };
+            queues.entry(key.lock.to_vec()).or_default().push(entry);
         }
     }
-    sort::by_key(&mut queue, |entry| entry.create_revision);
-    Ok(queue)
+    Ok(queues)
+}
+
+/// Reads keys, and returns those that still exist and belong to a lock.
+async fn read_lock_keys(client: &Client, keys: &[Bytes]) -> Result<Vec<KeyValue>, ClientError> {
+    let reads = Vec::from_iter(keys.iter().map(|key| RangeRequest { key: key.clone(), ..Default::default() }));
+    let (mut responses, mut entries) = (pin!(client.read_each(&reads)), Vec::new());
+    while let Some(response) = responses.try_next().await? {
+        entries.extend(response.kvs.into_iter().filter(|entry| proof(entry).is_some()));
+    }
+    let are_locks = are_locks(client, &Vec::from_iter(entries.iter().map(|entry| (entry, 0)))).await?;
+    Ok(entries.into_iter().zip(are_locks).filter_map(|(entry, is_lock)| is_lock.then_some(entry)).collect())
 }

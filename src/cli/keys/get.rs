@@ -124,7 +124,7 @@ async fn wait_for_key(
                 Update::Gap { .. } => None,
                 // A compaction or a restore can hide the write from the watch.
                 Update::Connected => {
-                    let current = despite_outage(client, async || client.page(&first).await).await?;
+                    let current = despite_outage(client, async || client.page(&first).await).await?.response;
                     let revision = current.header.unwrap_or_default().revision;
                     if revision < changes.revision() {
                         changes.skip_to(revision);
@@ -142,7 +142,7 @@ async fn wait_for_key(
     }
     // The watch may never have begun, so only a read shows that the key does not exist.
     let last_read = time::timeout(LAST_READ_MAX, client.page(&first)).await;
-    let current = last_read.map_err(|_| client.timed_out(LAST_READ_MAX))??;
+    let current = last_read.map_err(|_| client.timed_out(LAST_READ_MAX))??.response;
     let late = || CommandError::No(format!("{} does not exist after {limit:?}", shown(target.name())));
     current.kvs.into_iter().next().ok_or_else(late)
 }

@@ -94,12 +94,12 @@ pub(super) async fn run(client: Client, flags: &LsFlags) -> Result<(), CommandEr
         let items = if flags.recursive || flags.tree || selection.is_some() {
             entries.into_iter().map(Item::Key).collect()
         } else {
+            if let Some(folder) = entries.last().and_then(|last| list.subfolder(&last.key)) {
+                pages.skip_folder(folder, &entries);
+            }
             list.one_level(entries)
         };
         list.print(&items)?;
-        if let Some(Item::Folder(folder)) = items.last() {
-            pages.skip_to(Target::of(folder).range().1);
-        }
     }
     if is_empty && !target.name().is_empty() {
         return Err(missing(&client, target.name()).await);
@@ -147,15 +147,19 @@ struct List<'a> {
 }
 
 impl List<'_> {
+    /// Returns the folder on the next level that contains a key.
+    fn subfolder<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        let slash = key.get(self.folder.len()..)?.iter().position(|byte| *byte == b'/')?;
+        Some(&key[..=self.folder.len() + slash])
+    }
+
     /// Replaces the keys of each folder on the next level by the name of the folder.
     fn one_level(&self, entries: Vec<KeyValue>) -> Vec<Item> {
         let mut items: Vec<Item> = Vec::new();
         for entry in entries {
-            let below = entry.key.get(self.folder.len()..).unwrap_or_default();
-            match below.iter().position(|byte| *byte == b'/') {
+            match self.subfolder(&entry.key) {
                 None => items.push(Item::Key(entry)),
-                Some(slash) => {
-                    let folder = &entry.key[..=self.folder.len() + slash];
+                Some(folder) => {
                     let is_known = matches!(items.last(), Some(Item::Folder(last)) if last == folder);
                     if !is_known {
                         items.push(Item::Folder(folder.to_owned()));

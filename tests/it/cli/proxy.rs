@@ -71,6 +71,11 @@ impl Proxy {
         state.clients.drain(..).for_each(|client| drop(client.shutdown(std::net::Shutdown::Both)));
     }
 
+    /// Returns the number of connections so far.
+    pub(super) fn connections(&self) -> usize {
+        self.state.0.lock().unwrap().connections
+    }
+
     /// Waits until `number` more connections have been opened.
     pub(super) fn wait_for_connections(&self, number: usize) {
         let mut state = self.state.0.lock().unwrap();

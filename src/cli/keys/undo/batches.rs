@@ -6,6 +6,7 @@
 use std::{io, time::Duration};
 
 use bytes::Bytes;
+use futures_util::TryStreamExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -185,10 +186,11 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
 
     /// Returns the steps whose keys are unchanged, and reports the others.
     async fn without_conflicts(&mut self, steps: Vec<Step>) -> Result<Vec<Step>, CommandError> {
+        let read = |step: &Step| RangeRequest { key: step.key.clone(), keys_only: true, ..Default::default() };
+        let reads = Vec::from_iter(steps.iter().map(read));
+        let responses: Vec<_> = self.client.read_each(&reads).try_collect().await?;
         let mut unchanged = Vec::new();
-        for step in steps {
-            let read = RangeRequest { key: step.key.clone(), keys_only: true, ..Default::default() };
-            let response = self.client.range(&read).await?;
+        for (step, response) in steps.into_iter().zip(responses) {
             self.outcome.revision = response.header.unwrap_or_default().revision;
             match response.kvs.first().map_or(0, |entry| entry.mod_revision) {
                 revision if revision == step.revision => unchanged.push(step),

@@ -64,6 +64,17 @@ pub(super) enum Difference {
     Changed { source: KeyValue, current: KeyValue },
 }
 
+impl Difference {
+    /// Returns the entry of the source, and the current one.
+    pub(super) fn sides(&self) -> [Option<&KeyValue>; 2] {
+        match self {
+            Difference::OnlyInSource(source) => [Some(source), None],
+            Difference::OnlyCurrent(current) => [None, Some(current)],
+            Difference::Changed { source, current } => [Some(source), Some(current)],
+        }
+    }
+}
+
 /// The differences between a source and one revision of the store.
 #[derive(Debug)]
 pub(super) struct Comparison<'a> {

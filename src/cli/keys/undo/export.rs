@@ -28,6 +28,9 @@ use crate::{
     },
 };
 
+/// Size of the lines that are written together, in bytes.
+const WRITE_BYTES: usize = 64 << 10;
+
 /// Flags of `revgate export`.
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct ExportFlags<const LAZY: bool = true> {
@@ -51,7 +54,7 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &ExportFlags) -> Re
             let what = if target.name().is_empty() { "no keys".into() } else { format!("no {}", shown(target.name())) };
             return Err(CommandError::No(format!("the backup has {what} at revision {revision}")));
         }
-        Some(entries) => return Ok(lines.extend(entries).and_then(|()| lines.flush(""))?),
+        Some(entries) => return Ok(lines.extend(entries).and_then(|()| lines.end())?),
         None => {}
     }
     let mut pages = Pages::new(&client, &target, revision, false);
@@ -72,7 +75,7 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &ExportFlags) -> Re
         lines.extend(&entries)?;
     }
     match (is_empty, target.name(), revision) {
-        (false, ..) => Ok(lines.flush("")?),
+        (false, ..) => Ok(lines.end()?),
         (true, b"", _) => Err(CommandError::No(format!("the store has no keys at revision {}", pages.revision()))),
         (true, name, 0) => Err(missing(&client, name).await),
         (true, ..) => Err(missing_at(&target, revision)),
@@ -88,20 +91,30 @@ struct Lines {
 
 impl Lines {
     fn extend(&mut self, entries: &[KeyValue]) -> io::Result<()> {
+        let mut text = String::new();
         for entry in entries {
-            self.flush(if self.has_begun { CONTINUED } else { FIRST_CONTINUED })?;
+            text += &self.release(if self.has_begun { CONTINUED } else { FIRST_CONTINUED });
             self.held = Some(entry.clone());
+            if text.len() >= WRITE_BYTES {
+                output::write(text.as_bytes())?;
+                text.clear();
+            }
         }
-        Ok(())
+        output::write(text.as_bytes())
     }
 
-    fn flush(&mut self, mark: &str) -> io::Result<()> {
-        let (Some(entry), mut json) = (self.held.take(), Vec::new()) else { return Ok(()) };
+    fn end(&mut self) -> io::Result<()> {
+        output::write(self.release("").as_bytes())
+    }
+
+    /// Returns the line of the held entry, or nothing before the first entry.
+    fn release(&mut self, mark: &str) -> String {
+        let (Some(entry), mut json) = (self.held.take(), Vec::new()) else { return String::new() };
         let mut object = JsonObject::begin(&mut json);
         entry_json::write_fields(&mut object, (&entry).into(), Values::raw_if(true));
         object.end();
         json.splice(json.len() - 1..json.len() - 1, mark.bytes());
         self.has_begun = true;
-        output::write(output::json_line(&json).as_bytes())
+        output::json_line(&json)
     }
 }

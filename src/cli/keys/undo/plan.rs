@@ -4,9 +4,14 @@
 //! and without a lease they would stay forever. So is a key of a program that runs: without its key, a lock gets a
 //! second holder.
 
-use std::{collections::HashMap, io};
+use std::{
+    collections::{HashMap, VecDeque},
+    io,
+    pin::pin,
+};
 
 use bytes::Bytes;
+use futures_util::TryStreamExt as _;
 
 use super::{
     comparison::{Comparison, Difference, Sides, Size, Source},
@@ -28,6 +33,11 @@ const KEPT_STEPS_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum number of keys that a copy of a folder can leave out.
 const UNTOUCHED_KEYS_MAX: usize = 10_000;
+
+/// Maximum number of differences whose leases and locks are looked up together.
+const UPCOMING_MAX: usize = 1_000;
+/// Size of such differences after which no further one is added, in bytes.
+const UPCOMING_BYTES_MAX: usize = 1 << 20;
 
 /// The treatment of a key that has a lease in the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,8 +120,15 @@ impl<'a> Plan<'a> {
         mut show: impl FnMut(&Step) -> io::Result<()>,
     ) -> Result<Plan<'a>, CommandError> {
         let (comparison, untouched) = (goal.compare(client, revision), Some(Vec::new()));
-        let mut planner =
-            Planner { client, goal, comparison, untouched, live_leases: HashMap::new(), locks: HashMap::new() };
+        let mut planner = Planner {
+            client,
+            goal,
+            comparison,
+            upcoming: VecDeque::new(),
+            untouched,
+            live_leases: HashMap::new(),
+            locks: HashMap::new(),
+        };
         let (mut counts, mut largest, mut kept, mut bytes) = ([0; 4], None::<Step>, Some(Vec::new()), 0);
         let (mut freeing_steps, mut skips_ended_leases, mut skips_live_keys) = (0, false, false);
         let (mut spool, mut data_bytes, mut has_folder_name) = (None, 0, false);
@@ -234,6 +251,8 @@ struct Planner<'a> {
     client: &'a Client,
     goal: Goal<'a>,
     comparison: Comparison<'a>,
+    /// The next differences. Their leases are in `live_leases`, and their locks in `locks`.
+    upcoming: VecDeque<Difference>,
     untouched: Option<Vec<Bytes>>,
     /// True for each lease that existed when it was first needed. A second pass must give the same steps.
     live_leases: HashMap<i64, bool>,
@@ -244,6 +263,7 @@ struct Planner<'a> {
 impl Planner<'_> {
     fn restart(&mut self, revision: i64) {
         self.comparison = self.goal.compare(self.client, revision);
+        self.upcoming.clear();
     }
 
     fn leave(&mut self, key: &[u8]) {
@@ -253,30 +273,76 @@ impl Planner<'_> {
     }
 
     async fn next(&mut self) -> Result<Option<Step>, CommandError> {
-        while let Some(difference) = self.comparison.next().await? {
+        while let Some(difference) = self.next_difference().await? {
             let (source, current) = match difference {
                 Difference::OnlyInSource(source) => (Some(source), None),
                 Difference::Changed { source, current } => (Some(source), Some(current)),
                 Difference::OnlyCurrent(current) => (None, Some(current)),
             };
-            self.check_unused(source.as_ref(), current.as_ref()).await?;
+            self.check_unused(source.as_ref(), current.as_ref())?;
             let step = match (&source, &current) {
-                (Some(source), current) => self.put(source.clone(), current.as_ref()).await?,
+                (Some(source), current) => self.put(source.clone(), current.as_ref())?,
                 (None, current) => current.as_ref().filter(|_| self.goal.deletes).map(delete),
             };
             let Some(step) = step else { continue };
-            let in_use = self.in_use(&step, source.as_ref(), current.as_ref()).await?;
+            let in_use = self.in_use(&step, source.as_ref(), current.as_ref());
             return Ok(Some(if in_use.is_some() { Step { action: Action::Skip, in_use, ..step } } else { step }));
         }
         Ok(None)
     }
 
+    async fn next_difference(&mut self) -> Result<Option<Difference>, CommandError> {
+        if self.upcoming.is_empty() {
+            let mut bytes = 0;
+            while self.upcoming.len() < UPCOMING_MAX
+                && bytes < UPCOMING_BYTES_MAX
+                && let Some(difference) = self.comparison.next().await?
+            {
+                let entries = difference.sides().into_iter().flatten();
+                bytes += entries.map(|entry| entry.key.len() + entry.value.len()).sum::<usize>();
+                self.upcoming.push_back(difference);
+            }
+            self.look_up_leases().await?;
+            self.look_up_locks().await?;
+        }
+        Ok(self.upcoming.pop_front())
+    }
+
+    async fn look_up_leases(&mut self) -> Result<(), CommandError> {
+        if self.goal.leases == Leases::Drop {
+            return Ok(());
+        }
+        let needed = self.upcoming.iter().filter_map(|difference| Some(difference.sides()[0]?.lease));
+        let unknown = sort::set(needed.filter(|lease| *lease != 0 && !self.live_leases.contains_key(lease)));
+        let mut statuses = pin!(leases::statuses(self.client, Vec::from_iter(unknown), false));
+        while let Some(status) = statuses.try_next().await? {
+            self.live_leases.insert(status.id, leases::exists(&status));
+        }
+        Ok(())
+    }
+
+    async fn look_up_locks(&mut self) -> Result<(), CommandError> {
+        if self.goal.live_keys == LiveKeys::Include {
+            return Ok(());
+        }
+        let states = [self.goal.sides.source, Source::Revision(self.comparison.revision())];
+        let mut unknown = Vec::new();
+        for (entry, state) in self.upcoming.iter().flat_map(|difference| difference.sides().into_iter().zip(states)) {
+            // The store cannot decide for the entry of a backup or a file.
+            if let (Some(entry), Source::Revision(revision)) = (entry, state)
+                && locks::proof(entry).is_some_and(|proof| proof != LockProof::Complete)
+                && !self.locks.contains_key(&version(entry))
+            {
+                unknown.push((entry, revision));
+            }
+        }
+        let are_locks = locks::are_locks(self.client, &unknown).await?;
+        self.locks.extend(unknown.into_iter().map(|(entry, _)| version(entry)).zip(are_locks));
+        Ok(())
+    }
+
     /// Fails if the goal refuses keys that are in use, and one side of a difference is such a key.
-    async fn check_unused(
-        &mut self,
-        source: Option<&KeyValue>,
-        current: Option<&KeyValue>,
-    ) -> Result<(), CommandError> {
+    fn check_unused(&self, source: Option<&KeyValue>, current: Option<&KeyValue>) -> Result<(), CommandError> {
         if matches!(self.goal.live_keys, LiveKeys::Include | LiveKeys::Skip) {
             return Ok(());
         }
@@ -290,7 +356,7 @@ impl Planner<'_> {
             [(source, self.goal.sides.source), (current, Source::Revision(self.comparison.revision()))]
         {
             if let Some(entry) = entry
-                && self.is_lock(entry, state).await?
+                && self.is_lock(entry, state)
             {
                 return refuse(entry, "belongs to a lock");
             }
@@ -304,14 +370,9 @@ impl Planner<'_> {
     }
 
     /// Returns the reason to leave a key to its owner. A key with a lease proves that the lease exists.
-    async fn in_use(
-        &mut self,
-        step: &Step,
-        source: Option<&KeyValue>,
-        current: Option<&KeyValue>,
-    ) -> Result<Option<InUse>, CommandError> {
+    fn in_use(&self, step: &Step, source: Option<&KeyValue>, current: Option<&KeyValue>) -> Option<InUse> {
         if self.goal.live_keys != LiveKeys::Skip {
-            return Ok(None);
+            return None;
         }
         let now = Source::Revision(self.comparison.revision());
         let is_file = matches!(self.goal.sides.source, Source::File(_));
@@ -323,33 +384,25 @@ impl Planner<'_> {
         let source = source.filter(|entry| !(step.has_ended_lease || is_file || may_be_data(entry)));
         for (entry, state) in [(current, now), (source, self.goal.sides.source)] {
             if let Some(entry) = entry
-                && self.is_lock(entry, state).await?
+                && self.is_lock(entry, state)
             {
-                return Ok(Some(InUse::Lock));
+                return Some(InUse::Lock);
             }
         }
-        Ok((step.previous_lease != 0 && step.previous_lease != step.lease).then_some(InUse::Lease))
+        (step.previous_lease != 0 && step.previous_lease != step.lease).then_some(InUse::Lease)
     }
 
-    async fn is_lock(&mut self, entry: &KeyValue, state: Source<'_>) -> Result<bool, CommandError> {
-        let Some(proof) = locks::proof(entry) else { return Ok(false) };
-        let revision = match (state, proof) {
-            (_, LockProof::Complete) => return Ok(true),
-            (Source::Revision(revision), _) => revision,
-            (Source::Backup(..) | Source::File(_), _) => return Ok(false),
-        };
-        let version = (entry.key.clone(), entry.mod_revision);
-        if let Some(is_lock) = self.locks.get(&version) {
-            return Ok(*is_lock);
+    fn is_lock(&self, entry: &KeyValue, state: Source<'_>) -> bool {
+        match (locks::proof(entry), state) {
+            (Some(LockProof::Complete), _) => true,
+            (Some(_), Source::Revision(_)) => self.locks.get(&version(entry)) == Some(&true),
+            _ => false,
         }
-        let is_lock = locks::is_lock(self.client, entry, revision).await?;
-        self.locks.insert(version, is_lock);
-        Ok(is_lock)
     }
 
-    async fn put(&mut self, source: KeyValue, current: Option<&KeyValue>) -> Result<Option<Step>, CommandError> {
+    fn put(&mut self, source: KeyValue, current: Option<&KeyValue>) -> Result<Option<Step>, CommandError> {
         let source = if self.goal.leases == Leases::Drop { KeyValue { lease: 0, ..source } } else { source };
-        let has_ended_lease = source.lease != 0 && !self.is_live(source.lease).await?;
+        let has_ended_lease = source.lease != 0 && self.live_leases.get(&source.lease) == Some(&false);
         self.check_lease(&source, has_ended_lease)?;
         let Sides { origin, target, .. } = self.goal.sides;
         let key = match origin.name() == target.name() {
@@ -394,15 +447,10 @@ impl Planner<'_> {
         };
         Err(CommandError::Failed(format!("nothing was written, because {} has {problem}", shown(&source.key))))
     }
+}
 
-    async fn is_live(&mut self, lease: i64) -> Result<bool, CommandError> {
-        if let Some(is_live) = self.live_leases.get(&lease) {
-            return Ok(*is_live);
-        }
-        let is_live = leases::exists(&leases::status(self.client, lease, false).await?);
-        self.live_leases.insert(lease, is_live);
-        Ok(is_live)
-    }
+fn version(entry: &KeyValue) -> (Bytes, i64) {
+    (entry.key.clone(), entry.mod_revision)
 }
 
 fn delete(current: &KeyValue) -> Step {
