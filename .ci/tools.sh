@@ -106,6 +106,13 @@ python_environment() {
 # Installs the environment that the Python tests share. Sets PYTHON.
 test_environment() { python_environment tests --requirement tests/requirements.txt; }
 
+# Downloads the packages that the Python client and its build need, so that pip can install it offline. Sets WHEELS.
+client_wheels() {
+    export WHEELS="$TOOL_DIR/wheels"
+    exclusively wheels "$PYTHON" -m pip download --quiet --disable-pip-version-check --dest "$WHEELS" \
+        --constraint tests/requirements.txt aiohttp flit_core
+}
+
 # Installs the packages that a package.json names into TOOL_DIR/NAME.
 # node_packages NAME PACKAGE_JSON
 node_packages() {

@@ -17,8 +17,7 @@ TOOLS = Path(os.environ.get("REVGATE_CI_CACHE") or CACHE_HOME / "revgate-ci") / 
 TOOL_DIRECTORIES = ("bin", "proxies/usr/sbin", "web/node_modules/.bin", "conda/minio-*/bin", "conda/*-helm-*/bin")
 # `tests/web` has the clusters and proxies that other folders use too.
 MODULE_DIRECTORIES = (TESTS, TESTS / "docs", TESTS / "web")
-# This directory links to the Python client.
-EXAMPLES = ROOT / "examples"
+CLIENT = ROOT / "clients/python"
 OPEN_FILES = 16_384
 
 
@@ -40,6 +39,7 @@ def find_tools():
         "ETCDUTL": "bin/etcdutl",
         "RELEASE": f"bin/revgate-{release}",
         "NODE_PATH": "web/node_modules",
+        "WHEELS": "wheels",
     }.items():
         os.environ.setdefault(variable, str(TOOLS / path))
 
@@ -51,7 +51,7 @@ def extend_variable(name, directories):
 # The `conftest.py` of a folder needs these settings, and pytest imports it before it calls `pytest_configure`.
 find_program()
 find_tools()
-sys.path.extend(map(str, [*MODULE_DIRECTORIES, EXAMPLES]))
+sys.path.extend(map(str, [*MODULE_DIRECTORIES, CLIENT]))
 extend_variable("PYTHONPATH", MODULE_DIRECTORIES)
 
 
@@ -73,7 +73,7 @@ def pytest_configure(config):
 def prepare(folder):
     """Provides what only the tests of one folder need."""
     if folder in (TESTS / "web", TESTS / "clients/python"):
-        extend_variable("PYTHONPATH", [EXAMPLES])
+        extend_variable("PYTHONPATH", [CLIENT])
     if folder == TESTS / "web":
         extend_variable("LD_LIBRARY_PATH", TOOLS.glob("proxies/usr/lib/*-linux-gnu"))
     if folder == TESTS / "memory":

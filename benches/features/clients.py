@@ -1,4 +1,7 @@
-"""Starts many puts at once in each client. Prints the time, the most descriptors, and the failures. Needs Node.js."""
+"""Starts many puts at once in each client. Prints the time, the most descriptors, and the failures.
+
+Needs Node.js, and aiohttp in this Python.
+"""
 
 import argparse
 import contextlib

@@ -41,15 +41,16 @@ def install(directory: Path, page_socket: socket.socket) -> dict[str, Bridge]:
     python = directory / "environment/bin/python"
     run(sys.executable, "-m", "venv", "--without-pip", directory / "environment")
     pip = sys.executable, "-m", "pip", "--disable-pip-version-check"
-    run(*pip, "wheel", "--no-index", "--no-build-isolation", "--wheel-dir", directory, sources / "python")
-    run(*pip, "--python", python, "install", "--no-index", *directory.glob("*.whl"))
+    run(*pip, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", directory, sources / "python")
+    offline = "--no-index", "--find-links", os.environ["WHEELS"]
+    run(*pip, "--python", python, "install", *offline, *directory.glob("*.whl"))
     npm = "npm", "--offline", "--no-audit", "--no-update-notifier", f"--cache={directory / 'npm'}"
     run(*npm, "pack", "--pack-destination", directory, sources / "javascript")
     run(*npm, "install", "--prefix", project, *directory.glob("*.tgz"))
     shutil.rmtree(sources)
     return {
-        "python": Program(python, "-I", project / "python.py"),
-        "asyncio": Program(python, "-I", project / "python_asyncio.py"),
+        "python": Program(python, "-Es", project / "python.py"),
+        "asyncio": Program(python, "-Es", project / "python_asyncio.py"),
         "node": Program("node", project / "node.mjs"),
         "chromium": Page(project, page_socket),
     }

@@ -107,10 +107,10 @@ def send(
     seconds: float = WAIT_SECONDS_MAX,
     context: ssl.SSLContext | None = None,
 ) -> http.client.HTTPResponse:
-    """Returns a response of any status as soon as it begins. A `context` selects TLS."""
+    """Returns a response of any status as soon as it begins. A `context` or the scheme selects TLS."""
     host = urlsplit(url).netloc
     connection = http.client.HTTPConnection(host, timeout=seconds)
-    if context:
+    if context or url.startswith("https://"):
         connection = http.client.HTTPSConnection(host, timeout=seconds, context=context)
     content = json.dumps(body) if isinstance(body, dict) else body
     try:

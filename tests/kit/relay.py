@@ -23,6 +23,7 @@ class Relay:
         self._holds: Callable[[int], object] | None = None
         self._is_cut = False
         self._sockets: set[socket.socket] = set()
+        self._forgotten: set[socket.socket] = set()
         self._lock = threading.Lock()
         self._listener = socket.create_server((HOST, 0))
         self.url = f"http://{HOST}:{self._listener.getsockname()[1]}"
@@ -38,6 +39,11 @@ class Relay:
             self._is_cut = True
             shut_down(*self._sockets)
             self._sockets.clear()
+
+    def forget(self) -> None:
+        """Lets the open connections drop all data without a sign, as a NAT does. New connections work."""
+        with self._lock:
+            self._forgotten |= self._sockets
 
     def mend(self) -> None:
         self._is_cut, self._holds = False, None
@@ -71,6 +77,8 @@ class Relay:
         with contextlib.suppress(OSError):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while chunk := source.recv(CHUNK_BYTES):
+                if source in self._forgotten:
+                    continue
                 while is_response and (holds := self._holds) and holds(delivered):
                     with self._lock:
                         if sink not in self._sockets:

@@ -18,7 +18,7 @@ from followers import Sync, Watch
 from gateway import Gateway
 from kit.client import send
 from kit.launcher import HOST
-from mirror import Mirror
+from revgate import Mirror
 from servers import REVGATE, ROOT, Cluster, basic, call, cli, lines, run, until
 
 CONSUMERS = 10

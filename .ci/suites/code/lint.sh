@@ -22,7 +22,7 @@ language() {
 
 ruff_accepts() { "$PYTHON" -m ruff check --no-cache --config .ci/lint/ruff.toml "$@"; }
 # mypy would not report errors below PYTHONPATH.
-mypy_accepts() { PYTHONPATH='' MYPYPATH=tests "$PYTHON" -m mypy --strict --scripts-are-modules --follow-imports=silent --cache-dir "$TOOL_DIR/mypy" "$@"; }
+mypy_accepts() { PYTHONPATH='' MYPYPATH=tests:clients/python "$PYTHON" -m mypy --strict --scripts-are-modules --follow-imports=silent --cache-dir "$TOOL_DIR/mypy" "$@"; }
 shellcheck_accepts() { shellcheck --external-sources --source-path=. --exclude="$SHELLCHECK_EXCLUDED" "$@"; }
 biome_accepts() { "$NODE_TOOLS/biome" lint --error-on-warnings --config-path .ci/lint/biome.json "$@"; }
 tsc_accepts() {

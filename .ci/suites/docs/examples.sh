@@ -2,7 +2,7 @@
 # Runs the programs in examples/ against a server, and checks what they print.
 source "$(dirname "$0")/../../lib.sh"
 
-have curl curl && have jq jq && have python3 python3 || skip "curl, jq or python3 is not available here"
+have curl curl && have jq jq && test_environment || skip "curl, jq or the Python packages are not available here"
 has_election=
 if go_modules examples/election; then
     go_program examples/election . election
@@ -10,6 +10,7 @@ if go_modules examples/election; then
 fi
 have javac default-jdk-headless || true
 end_of_setup
+PATH="$(dirname "$PYTHON"):$PATH" PYTHONPATH+=":$PWD/clients/python"
 set -m # Starts each example in its own process group.
 # Restores the default action of SIGINT. If this suite was started with SIGINT ignored, the examples would inherit that,
 # and would not react to Ctrl+C.

@@ -2,9 +2,11 @@
 # Checks the links, the length and the commands of all pages, and runs the commands that need only a server.
 source "$(dirname "$0")/../../lib.sh"
 
-have curl curl && have jq jq && have openssl openssl && have git git && have python3 python3 ||
-    skip "curl, jq, openssl, git or python3 is not available here"
+have curl curl && have jq jq && have openssl openssl && have git git && test_environment ||
+    skip "curl, jq, openssl, git or the Python packages are not available here"
 end_of_setup
+# The examples in Python need the dependencies of the client.
+PATH="$(dirname "$PYTHON"):$PATH"
 export REVGATE PYTHONDONTWRITEBYTECODE=1
 
 # True if the JavaScript example of the HTTP API opens a watch.

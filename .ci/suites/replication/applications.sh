@@ -3,13 +3,13 @@
 # connections. A model checks each outcome. The long form also compares the CPU time and the leases of its last tenth with the first
 # tenth of a fresh cluster beside it. Other scenarios upgrade and roll back under this load, and restore such keys. Their files stay in
 # TMPDIR if they fail. The scenario test_clients installs the clients, and runs the applications through them in Python, Node.js and
-# Chromium, and in asyncio with random cancellations, partly through nginx.
+# Chromium, and in asyncio with random cancellations, partly through nginx. Both forms of the Python client also fork at random.
 # APPLICATIONS_CLIENTS names another directory than clients/, such as a copy with a planted defect.
 # APPLICATIONS_SEED selects the faults, and APPLICATIONS_OPERATIONS sets the operations of each application.
 # APPLICATIONS_AGED=N begins with N deleted keys in the queue and in one lock.
 source "$(dirname "$0")/../../lib.sh"
 
-test_environment || skip "pytest is not available here"
+test_environment && client_wheels || skip "pytest is not available here"
 have chromium chromium && have node nodejs && have npm npm || skip "Chromium or Node.js is not available here"
 ETCD=$(.ci/fetch-etcd) && etcd_tool etcdutl || skip "etcd is not available here"
 unpacked_packages proxies nginx haproxy liblua5.3-0 libopentracing-c-wrapper0 libopentracing1 || skip "nginx is not available here"

@@ -1,4 +1,4 @@
-"""Executes each line of the input with the Python client, for ../runtimes.py. Calls run on threads."""
+"""Executes each line of the input with the Python client, for ../runtimes.py. Calls run on threads, and some fork."""
 
 import dataclasses
 import json
@@ -9,6 +9,7 @@ import traceback
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 
+import forks
 import revgate
 
 THREADS_MAX = 1000
@@ -73,6 +74,8 @@ def execute(target, call, args, options, keep, **_):
 
 def answer(request):
     try:
+        if forks.is_due():
+            forks.join(forks.start(objects, lambda result: result))
         reply = execute(**request)
     except Missing:
         reply = {"outcome": "refused", "code": "missing"}

@@ -1,4 +1,4 @@
-"""Executes each line of the input with `AsyncClient`, for ../runtimes.py. Cancels some calls at a random moment."""
+"""Executes each line of the input with `AsyncClient`, for ../runtimes.py. Cancels some calls, and forks before some."""
 
 import asyncio
 import contextlib
@@ -11,6 +11,7 @@ import threading
 import traceback
 from collections.abc import Mapping
 
+import forks
 import revgate
 
 # On a busy machine, the thread that reports the loss of a lock may not have run yet.
@@ -95,6 +96,8 @@ async def execute(target, call, args, options, keep, **_):
 
 
 async def answer(request):
+    if forks.is_due():
+        await asyncio.to_thread(forks.join, forks.start(objects, asyncio.run))
     task = asyncio.create_task(execute(**request))
     if request["call"] in CANCELLED_CALLS and random.random() < CANCELLED_SHARE:
         asyncio.get_running_loop().call_later(random.expovariate(1 / SECONDS_UNTIL_CANCELLATION), task.cancel)

@@ -1,11 +1,26 @@
 """Servers for the tests of the Python client."""
 
 import contextlib
+from urllib.parse import urlsplit
 
 import pytest
+import tls
 from faults import Proxy
 from kit.relay import Relay
 from revgate import Client
+from servers import Cluster
+
+
+@pytest.fixture(scope="session", autouse=True)
+def certificate(tmp_path_factory):
+    if tls.IS_ON:
+        tls.trust_new_certificate(tmp_path_factory.mktemp("tls"))
+
+
+@pytest.fixture
+def start(stack, tmp_path_factory):
+    kind = tls.TlsCluster if tls.IS_ON else Cluster
+    return lambda *flags, size=1: kind(stack, tmp_path_factory.mktemp("cluster"), size, flags)
 
 
 @pytest.fixture
@@ -27,4 +42,6 @@ def proxy(stack, store):
 
 @pytest.fixture
 def relay(stack, store):
-    return stack.enter_context(contextlib.closing(Relay(store.members[0].port)))
+    relay = stack.enter_context(contextlib.closing(Relay(urlsplit(store.url).port)))
+    relay.url = relay.url.replace("http", tls.SCHEME)
+    return relay

@@ -2,10 +2,12 @@
 
 import contextlib
 import json
+import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+import tls
 from kit.client import send
 from kit.launcher import HOST
 from revgate import Refused
@@ -58,6 +60,7 @@ def after(action):
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
 
     def serve(self):
         self.body = self.rfile.read(int(self.headers["Content-Length"] or 0))
@@ -86,11 +89,18 @@ class Proxy(ThreadingHTTPServer):
 
     request_queue_size = 128
 
-    def __init__(self, target):
+    def __init__(self, target, has_tls=tls.IS_ON):
         super().__init__((HOST, 0), Handler)
-        self.target, self.url = target, f"http://{HOST}:{self.server_port}"
+        self.target, self.url = target, f"{'https' if has_tls else 'http'}://{HOST}:{self.server_port}"
+        if has_tls:
+            self.socket = tls.server_context().wrap_socket(self.socket, True, do_handshake_on_connect=False)
         self.faults, self.requests, self.keys, self.is_over = {}, [], [], threading.Event()
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
+
+    def handle_error(self, *request):
+        # A client may give up a connection at any moment.
+        if not isinstance(sys.exception(), OSError):
+            super().handle_error(*request)
 
     def count(self, pattern):
         return sum(pattern in text for text in self.requests)

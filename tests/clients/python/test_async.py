@@ -4,9 +4,10 @@ import asyncio
 import random
 import sys
 import threading
+import time
 
 import pytest
-from faults import WRITE, hang, has_threads, leases, names, refused
+from faults import WRITE, hang, leases, names, refused
 from kit.launcher import HOST, Process, free_port
 from revgate import AsyncClient
 from servers import ROOT, call, until
@@ -43,20 +44,7 @@ def test_the_calls_are_those_of_the_blocking_client(store):
         await (await asyncio.create_task(client.lock("job", wait=0))).release()
 
     asyncio.run(use(AsyncClient(store.url, timeout=60)))
-    assert not has_threads() and not leases(store)
-
-
-def test_a_mirror_changes_only_when_its_task_takes_a_state(store, client):
-    async def follow():
-        stop, states = asyncio.Event(), []
-        async for state in AsyncClient(store.url).mirror("a", stop=stop):
-            states.append(dict(state.keys))
-            client.put(f"a{len(states)}", "")
-            if len(states) == 2:
-                stop.set()
-        return states
-
-    assert asyncio.run(follow()) == [{}, {"a1": b""}] and not has_threads()
+    assert not leases(store)
 
 
 @pytest.mark.parametrize("way", ["cancel", "close", "stop"])
@@ -72,7 +60,8 @@ def test_a_wait_ends_and_leaves_the_queue(store, client, way):
         with pytest.raises(asyncio.CancelledError) if way == "cancel" else refused("stopped"):
             await waiter
         assert names(client) == [holder.key]
-        assert not any(thread.name == "revgate call" for thread in threading.enumerate())
+        await standby.close()
+        assert len(asyncio.all_tasks()) == 1
 
     with client.lock("job", ttl=LONG) as holder:
         asyncio.run(wait(holder))
@@ -84,11 +73,13 @@ def test_a_cancellation_ends_a_request_that_hangs(proxy):
         await soon(lambda: len(proxy.requests) > count)
         task.cancel()
         await asyncio.wait([task])
-        assert task.cancelled() and not has_threads()
+        assert task.cancelled()
 
     async def use(client):
         await cancel(client.put("a", "1"))
-        await cancel(anext(client.mirror("a")))
+        await cancel(anext(states := client.mirror("a")))
+        await states.aclose()
+        assert len(asyncio.all_tasks()) == 1
 
     proxy.faults.update({WRITE: [hang], "watch": [hang]})
     asyncio.run(use(AsyncClient(proxy.url, timeout=LONG)))
@@ -114,7 +105,44 @@ def test_cancellations_at_random_moments_leave_nothing_behind(store, client):
 
     asyncio.run(run())
     assert (names(client), leases(store)) == ([], [])
-    until(lambda: not has_threads(), "the threads end")
+
+
+@pytest.mark.parametrize("pattern", ["PUT /lock", "/lease/grant"])
+def test_a_cancelled_request_that_arrives_late_leaves_nothing_behind(store, client, proxy, pattern):
+    async def cancel():
+        async with AsyncClient(proxy.url, timeout=60) as faulty:
+            is_lock = pattern == "PUT /lock"
+            task = asyncio.create_task(faulty.lock("job", ttl=LONG) if is_lock else faulty.hold("a", "", ttl=LONG))
+            await soon(lambda: proxy.count(pattern))
+            task.cancel()
+            await asyncio.wait([task])
+
+    def delay(handler):
+        # The cleanup gets the time to overtake this request.
+        time.sleep(0.7)
+        handler.pass_on()
+        has_arrived.set()
+
+    proxy.faults[pattern], has_arrived = [delay], threading.Event()
+    asyncio.run(cancel())
+    until(has_arrived.is_set, "the request arrives")
+    assert (names(client), leases(store)) == ([], [])
+
+
+def test_a_lock_is_lost_for_good_if_its_event_loop_is_blocked(store):
+    async def block():
+        async with AsyncClient(store.url) as client, client.lock("job", ttl=3) as lock:
+            until(lock.lost.is_set, "the lock is lost")
+            await lock.lost.wait()
+            await asyncio.sleep(0.2)
+            assert lock.lost.is_set()
+
+    asyncio.run(block())
+
+
+def test_a_client_works_on_one_event_loop_after_another(store):
+    client = AsyncClient(store.url)
+    assert [asyncio.run(client.add("n")), asyncio.run(client.add("n"))] == [1, 2]
 
 
 def test_the_example_serves_settings_and_hands_its_job_over(stack, tmp_path, store, client):

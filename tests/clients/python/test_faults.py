@@ -1,10 +1,12 @@
 """The requests that the client repeats, and the outcomes that it reports."""
 
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 from faults import UNKNOWN, WRITE, Proxy, hang, is_leader, problem, refused, respond
 from kit.launcher import HOST, reserve_port
 from revgate import Client
+from servers import until
 
 
 def test_reads_are_repeated_after_every_fault(client, proxy):
@@ -43,6 +45,21 @@ def test_a_write_avoids_a_connection_that_was_closed(relay):
         assert client.add("n") == count
         relay.cut()
         relay.mend()
+
+
+def test_connections_that_go_silent_are_replaced_within_seconds(client, relay):
+    faulty = Client(relay.url)
+    states, events = faulty.mirror("a"), faulty.watch("a")
+    next(states)
+    with faulty.lock("job") as lock, ThreadPoolExecutor(20) as threads:
+        list(threads.map(faulty.add, ["n"] * 100))
+        relay.forget()
+        revision = client.put("a", "1")
+        assert faulty.add("n") == 101 and next(events).revision == revision
+        assert any(state.revision >= revision and not state.stale for state in states)
+        client.put("clock", "", ttl=10)
+        until(lambda: client.get("clock") is None, "the TTL of the lock has passed")
+        assert not lock.lost.is_set()
 
 
 def test_calls_leave_a_member_that_hangs_or_has_died(start):

@@ -8,6 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import tls
 from faults import (
     KEYED,
     RENEWAL,
@@ -26,7 +27,7 @@ from faults import (
     trickle,
 )
 from kit.launcher import WAIT_SECONDS_MAX
-from revgate import Client, OutcomeUnknown
+from revgate import Client, OutcomeUnknown, RevgateError
 from servers import until
 
 # A TTL that outlasts each test, so that no expiry can hide a leftover.
@@ -122,7 +123,8 @@ def test_a_refused_hold_leaves_no_lease(client, store):
 def test_a_failed_release_raises_but_the_end_of_a_block_does_not(client, store, relay, caplog):
     with Client(relay.url, timeout=1.5).lock("job", ttl=LONG) as lock:
         relay.cut()
-        with pytest.raises(OutcomeUnknown):
+        # A failed handshake of TLS proves that nothing was sent.
+        with pytest.raises(RevgateError if tls.IS_ON else OutcomeUnknown):
             lock.release()
     assert "failed to release" in caplog.text
     relay.mend()

@@ -219,8 +219,9 @@ def test_another_bad_request_does_not_end_the_keys(proxy):
     assert client.add("n") == 1 and len(proxy.keys) == 2 and all(proxy.keys)
 
 
-def test_an_update_behind_nginx_survives_a_lost_response(client, store, proxy):
+def test_an_update_behind_nginx_survives_a_lost_response(stack, client, store):
     increase(client)
+    proxy = stack.enter_context(Proxy(store.url, has_tls=False))
     store.members = [SimpleNamespace(port=proxy.server_port)]
     proxy.faults[WRITE] = [lose_response]
     assert increase(Client(store.proxy("nginx").url, timeout=60)).text == client.get("n").text == "2"

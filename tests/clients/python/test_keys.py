@@ -5,16 +5,16 @@ import pickle
 import ssl
 import subprocess
 import sys
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 import revgate
 from faults import after, leases, names, refused
-from kit.launcher import HOST, Member, openssl
-from revgate import Client, Entry, Mirror
+from kit.launcher import HOST, Member
+from revgate import Client, Entry
 from servers import REVGATE, ROOT, cli
+from tls import make_certificate
 
 
 def test_conditions_decide_a_put_and_a_delete(client):
@@ -118,41 +118,6 @@ def test_all_pages_of_a_list_have_one_revision(client, store, proxy, compacts):
     assert (found, revision) == (("b", before + 1) if compacts else ("abc", before))
 
 
-def test_a_mirror_has_revisions_and_ends_on_request(client, relay):
-    first, stop = client.put("d/a", "1"), threading.Event()
-    states = Client(relay.url).mirror("d/", stop=stop)
-    assert next(states).revisions == {"d/a": first}
-    relay.cut()
-    assert next(states).stale
-    second = client.transaction([{"delete": "d/a"}, {"put": "d/b", "value": "2"}]).revision
-    relay.mend()
-    state = next(state for state in states if not state.stale)
-    assert (state.keys, state.revisions, state.revision) == ({"d/b": b"2"}, {"d/b": second}, second)
-    stop.set()
-    assert list(states) == []
-
-
-def test_a_mirror_takes_several_folders_and_patterns(client):
-    client.transaction([{"put": key, "value": "1"} for key in ("a/x/up", "a/x/port", "b&/y/up", "c/z/up", "motd")])
-    states = client.mirror(["a/", "b&/"], keys=iter(["motd"]), match="*/up")
-    assert set(next(states).keys) == {"a/x/up", "b&/y/up", "motd"}
-    client.transaction([{"delete": "a/x/up"}, {"put": "b&/z/up", "value": "2"}, {"put": "b&/z/port", "value": "2"}])
-    assert set(next(states).keys) == {"b&/y/up", "b&/z/up", "motd"}
-    with pytest.raises(revgate.Refused, match="Name a key"):
-        next(client.mirror([]))
-
-
-def test_the_file_works_alone_as_a_program(client, store, tmp_path):
-    revision = client.put("d/a", "1")
-    (tmp_path / "mirror.py").write_bytes((ROOT / "examples/mirror.py").read_bytes())
-    command = [sys.executable, "-I", tmp_path / "mirror.py", "d/"]
-    with subprocess.Popen(command, env={"REVGATE_ENDPOINT": store.url}, stdout=subprocess.PIPE, text=True) as program:
-        line = program.stdout.readline()
-        program.kill()
-    assert line == f"State(keys={{'d/a': b'1'}}, revision={revision}, stale=None)\n"
-    assert next(iter(Mirror(store.url, "d/"))) == revgate.State({"d/a": b"1"}, revision, None)
-
-
 def test_a_connection_is_not_shared_with_a_forked_child(proxy):
     client, ports = Client(proxy.url), []
     proxy.faults["GET"] = [lambda handler: (ports.append(handler.client_address[1]), handler.pass_on())] * 2
@@ -167,9 +132,7 @@ def test_a_connection_is_not_shared_with_a_forked_child(proxy):
 
 
 def test_https_needs_a_trusted_certificate(stack, tmp_path):
-    certificate, key = tmp_path / "server.crt", tmp_path / "server.key"
-    subject = ["-subj", "/CN=test", "-addext", f"subjectAltName=IP:{HOST}", "-addext", "basicConstraints=CA:FALSE"]
-    openssl("req", "-x509", "-newkey", "ed25519", "-nodes", *subject, "-keyout", key, "-out", certificate)
+    certificate, key = make_certificate(tmp_path)
     member = Member([REVGATE, "serve", f"--cert-file={certificate}", f"--key-file={key}"], tmp_path / "m", "https")
     stack.callback(member.close)
     by_file = Client(member.url, tls=certificate, timeout=60)

@@ -1,6 +1,6 @@
 """Passwords, tokens and token files."""
 
-import sys
+import asyncio
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 from faults import LOGIN, after, has_threads, lose_response, refused, respond
-from revgate import Client, Mirror
+from revgate import AsyncClient, Client, Mirror
 from servers import until
 
 
@@ -36,16 +36,12 @@ def test_a_wrong_password_is_sent_once_by_each_call(proxy):
     assert len(proxy.requests) == proxy.count(LOGIN) == len(calls)
 
 
-def test_threads_that_wait_for_a_login_share_its_refusal(proxy):
-    client = Client(proxy.url, user="alice", password="wrong", timeout=600)
+def test_calls_that_wait_for_a_login_share_its_refusal(proxy):
+    async def add(client):
+        return await asyncio.gather(*(client.add("app/n") for _ in range(5)), return_exceptions=True)
 
-    def all_wait():
-        return sum(frame.f_code.co_name == "token" for frame in sys._current_frames().values()) == 4
-
-    proxy.faults[LOGIN] = [after(lambda: until(all_wait, "the other threads wait for the login"))]
-    with ThreadPoolExecutor(5) as threads:
-        calls = [threads.submit(client.get, "app/a") for _ in range(5)]
-    assert [call.exception().code for call in calls] == ["unauthenticated"] * 5
+    errors = asyncio.run(add(AsyncClient(proxy.url, user="alice", password="wrong", timeout=600)))
+    assert [error.code for error in errors] == ["unauthenticated"] * 5
     assert proxy.count(LOGIN) == 1
 
 
@@ -121,7 +117,8 @@ def test_only_the_mirror_of_a_client_gives_up_after_a_new_password(store):
     alone = iter(Mirror(store.url, "app/", lambda: ("alice", passwords[-1])))
     assert not next(of_client).stale and not next(alone).stale
     change_password(store, "secret")
-    assert next(of_client).stale and not next(of_client).stale
+    revision = store.put("app/a")
+    assert any(state.revision >= revision and not state.stale for state in of_client)
     change_password(store, "new")
     with refused("unauthenticated"):
         list(of_client)

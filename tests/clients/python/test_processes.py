@@ -1,5 +1,6 @@
 """Forks, stops, dropped locks, and the limits of a process."""
 
+import os
 import re
 import subprocess
 import sys
@@ -46,9 +47,77 @@ async def add(client):
 asyncio.run(add(revgate.AsyncClient(sys.argv[1], timeout=60)))
 """
 
+# The child ends in the ordinary way, so Python finalizes what it has inherited.
+FORK_AND_EXIT = """
+import os, sys, revgate
+client = revgate.Client(sys.argv[1], timeout=600)
+states, events = client.mirror("a"), client.watch("a")
+next(states)
+if not (child := os.fork()):
+    client.put("child", "")
+    client.close()
+    del client, states, events
+    sys.exit()
+assert os.waitpid(child, 0)[1] == 0
+revision = client.put("a", "1")
+assert next(events).revision == revision and next(states).stale is None
+"""
+
+AT_EXIT = """
+import atexit, sys, threading, revgate
+url = sys.argv[1].replace("127.0.0.1", "localhost")
+
+def write_late():
+    threading.main_thread().join()
+    revgate.Client(url).add("n")
+
+threading.Thread(target=write_late).start()
+atexit.register(revgate.Client(url).lock("job", ttl=600).release)
+atexit.register(revgate.Client(url).add, "n")
+"""
+
+UNCLOSED = """
+import asyncio, gc, sys, revgate
+
+async def hold(client):
+    async with client.lock("job", ttl=600):
+        await asyncio.Future()
+
+async def main():
+    await revgate.AsyncClient(sys.argv[1]).put("a", bytes(1_200_000))
+    gc.collect()
+    client = revgate.AsyncClient(sys.argv[1])
+    main.task = asyncio.create_task(hold(client))
+    async for state in client.mirror("job/"):
+        if state.keys:
+            break
+
+asyncio.run(main())
+revgate.Client(sys.argv[1]).get("a")
+gc.collect()
+"""
+
 
 def run(program, store):
-    subprocess.run([sys.executable, "-c", program, store.url], timeout=WAIT_SECONDS_MAX, check=True)
+    """Also requires that the program prints no warning."""
+    environment = os.environ | {"PYTHONWARNINGS": ""}
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program, store.url]
+    done = subprocess.run(command, timeout=WAIT_SECONDS_MAX, capture_output=True, text=True, env=environment)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_the_end_of_a_child_leaves_the_connections_of_its_parent_alone(store):
+    run(FORK_AND_EXIT, store)
+
+
+def test_calls_work_after_the_main_thread_has_ended(store, client):
+    run(AT_EXIT, store)
+    assert names(client) == ["n"] and client.get("n").text == "2"
+
+
+def test_a_program_need_not_close_its_clients_or_end_its_tasks(store, client):
+    run(UNCLOSED, store)
+    assert names(client) == ["a"]
 
 
 def test_a_forked_child_has_lost_the_keys_of_its_parent_and_releases_none(store, client):

@@ -1,0 +1,172 @@
+"""The thread whose event loop does the work of a blocking client."""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import os
+import queue
+import socket
+import threading
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
+
+from ._transport import IDLE_SECONDS_MAX
+
+
+class Background:
+    """Gives each process its own thread."""
+
+    def __init__(self) -> None:
+        # A child keeps the objects of its parent. Their finalizers would disturb the connections that both share.
+        self._threads: dict[int, _LoopThread] = {}
+
+    def current(self) -> _LoopThread:
+        return self._threads.get(os.getpid()) or self._threads.setdefault(os.getpid(), _LoopThread())
+
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return Call(self).run(coroutine)
+
+    def retire(self) -> None:
+        self.current().retire()
+
+
+class Call:
+    """Runs a coroutine in the background, while the calling thread waits."""
+
+    def __init__(self, background: Background) -> None:
+        self._thread = background.current()
+        # Work for the calling thread, and then None.
+        self._inbox = queue.SimpleQueue[Callable[[], None] | None]()
+        self._task: asyncio.Task[Any] | None = None
+
+    def run[T](self, coroutine: Coroutine[Any, Any, T], undo: Callable[[T], Awaitable[None]] | None = None) -> T:
+        """An exception in this thread, such as Ctrl+C, cancels the coroutine, or passes its result to `undo`."""
+        if self._thread.is_current():
+            coroutine.close()
+            raise RuntimeError("a log handler, a login function or a finalizer of a client must not call that client")
+        try:
+            self._thread.post(self._start, coroutine)
+            while work := self._inbox.get():
+                work()
+        except BaseException:
+            # A second Ctrl+C ends this wait.
+            self._thread.post(self._start_cancellation, undo, is_cancelled := threading.Event())
+            is_cancelled.wait()
+            raise
+        task, self._task = self._task, None
+        assert task
+        try:
+            result: T = task.result()
+            return result
+        finally:
+            # The traceback of an error refers to this frame.
+            del task
+
+    async def delegate[T](self, function: Callable[[], T]) -> T:
+        """Runs a function of the program on the calling thread."""
+        future = asyncio.get_running_loop().create_future()
+        self._inbox.put(lambda: self._thread.post(future.set_result, function()))
+        result: T = await future
+        return result
+
+    def _start(self, coroutine: Coroutine[Any, Any, Any]) -> None:
+        self._task = asyncio.create_task(coroutine, eager_start=True)
+        self._task.add_done_callback(lambda _: self._inbox.put(None))
+
+    def _start_cancellation(self, undo: Callable[[Any], Awaitable[None]] | None, is_done: threading.Event) -> None:
+        self._cancellation = asyncio.create_task(self._cancel(undo))
+        self._cancellation.add_done_callback(lambda _: is_done.set())
+
+    async def _cancel(self, undo: Callable[[Any], Awaitable[None]] | None) -> None:
+        if not (task := self._task):
+            return
+        if task.cancel():
+            await asyncio.wait([task])
+        if not task.cancelled() and not task.exception() and undo:
+            await undo(task.result())
+
+
+class _LoopThread:
+    """Runs while the client has work, so an idle client has neither a thread nor a descriptor."""
+
+    def __init__(self) -> None:
+        # A signal handler or a finalizer can call the client while its thread has the mutex.
+        self._mutex = threading.RLock()
+        self._running: tuple[threading.Thread, _Loop, asyncio.Event] | None = None
+        self._posted, self._idle_after = 0, 0.0
+
+    def is_current(self) -> bool:
+        running = self._running
+        return bool(running and running[0] is threading.current_thread())
+
+    def post(self, callback: Callable[..., object], *arguments: object) -> None:
+        with self._mutex:
+            self._posted, self._idle_after = self._posted + 1, time.monotonic() + IDLE_SECONDS_MAX
+            if not self._running:
+                loop, nudge = _Loop(), asyncio.Event()
+                thread = threading.Thread(target=self._serve, args=(loop, nudge), name="revgate", daemon=True)
+                thread.start()
+                self._running = thread, loop, nudge
+            self._running[1].call_soon_threadsafe(callback, *arguments)
+
+    def retire(self) -> None:
+        """Ends the thread as soon as it has no task."""
+        with self._mutex:
+            self._idle_after = 0.0
+            if self._running:
+                _, loop, nudge = self._running
+                loop.call_soon_threadsafe(nudge.set)
+
+    def _serve(self, loop: _Loop, nudge: asyncio.Event) -> None:
+        asyncio.run(self._until_idle(nudge), loop_factory=lambda: loop)
+
+    async def _until_idle(self, nudge: asyncio.Event) -> None:
+        while True:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(nudge.wait(), IDLE_SECONDS_MAX / 4)
+            nudge.clear()
+            with self._mutex:
+                posted = self._posted
+            # This round of the loop runs what was posted so far.
+            await asyncio.sleep(0)
+            with self._mutex:
+                if posted == self._posted and time.monotonic() >= self._idle_after and len(asyncio.all_tasks()) == 1:
+                    self._running = None
+                    return
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    async def getaddrinfo(self, *arguments: Any, **options: Any) -> Any:
+        """The default executor refuses work once the main thread has ended, and a slow lookup delays the exit."""
+        addresses = concurrent.futures.Future[Any]()
+
+        def look_up() -> None:
+            if addresses.set_running_or_notify_cancel():
+                try:
+                    addresses.set_result(socket.getaddrinfo(*arguments, **options))
+                except Exception as error:
+                    addresses.set_exception(error)
+
+        threading.Thread(target=look_up, name="revgate lookup", daemon=True).start()
+        return await asyncio.wrap_future(addresses)
+
+
+def polled(event: threading.Event | None) -> asyncio.Event | None:
+    return None if event is None else _PolledEvent(event)
+
+
+class _PolledEvent(asyncio.Event):
+    """Shows a `threading.Event`, which cannot wake an event loop."""
+
+    def __init__(self, event: threading.Event) -> None:
+        super().__init__()
+        self._event = event
+
+    def is_set(self) -> bool:
+        return self._event.is_set()
+
+    async def wait(self) -> Any:
+        while not self._event.is_set():
+            await asyncio.sleep(0.1)
+        return True

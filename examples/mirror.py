@@ -1,1 +1,0 @@
-../clients/python/revgate/__init__.py
