@@ -330,6 +330,7 @@ test("excerpts and summaries show only the kind of an object of Kubernetes", () 
   assert.deepEqual(summary(secret("a"), "text"), ["Secret, 46 B", "text"]);
   const values = ["k8s\0\n\x0c\n\x02v1\x12\x06Secret\x12\0", "k8s:enc:kms:v2:", "k8s\0", '{"apiVersion":1}', "k8s", ""];
   assert.deepEqual(values.map(format.kindOf), ["Secret", "encrypted (kms)", "object", "", "", ""]);
+  assert.equal(format.excerpt(`\0k8s\0sum.${secret("a")}`), "compressed object, 55 B");
 });
 
 test("the manager of an object is in the newest entry of its managed fields", () => {

@@ -1,5 +1,8 @@
 //! Tests of `?decode`, which shows values as objects of Kubernetes.
 
+use std::io::Write as _;
+
+use flate2::{Compression, write::DeflateEncoder};
 use serde_json::{Value, json};
 
 use crate::support::{Server, base64, is_omitted};
@@ -31,6 +34,17 @@ pub(crate) fn deployment(replicas: u8) -> Vec<u8> {
 pub(crate) fn secret(password: &str) -> Vec<u8> {
     let data = [field(1, b"password"), field(2, password.as_bytes())].concat();
     envelope("v1", "Secret", &[field(1, &field(1, b"login")), field(2, &data)].concat())
+}
+
+/// Returns an object in the frame of the API server, with DEFLATE.
+pub(crate) fn compressed(plain: &[u8]) -> Vec<u8> {
+    let mut size = Vec::new();
+    prost::encode_length_delimiter(plain.len(), &mut size).unwrap();
+    let mut encoder = DeflateEncoder::new(size, Compression::fast());
+    encoder.write_all(plain).unwrap();
+    let (head, body) = (&b"\0k8s\x01"[..], encoder.finish().unwrap());
+    let checksum = crc32c::crc32c(&[head, &body].concat());
+    [head, &checksum.to_le_bytes(), &body].concat()
 }
 
 pub(crate) fn put(server: &Server, key: &str, value: &[u8]) {
@@ -117,4 +131,41 @@ fn large_objects_come_in_pages_and_a_revision_stays_whole() {
     let changes = get(&server, "/kv/r/?watch&since=7&wait=60&prev&decode");
     let events = changes["events"].as_array().unwrap();
     assert!(events.len() == 6 && events.iter().all(|event| event["prev"]["object"]["kind"] == "Report"));
+}
+
+/// Returns the entries of each page.
+fn pages(server: &Server, path: &str, query: &str, field: &str) -> Vec<Vec<Value>> {
+    let next = |page: &Value| Some(get(server, &format!("{path}{}", page["next"].as_str()?)));
+    let pages = std::iter::successors(Some(get(server, &format!("{path}{query}"))), next);
+    pages.map(|page| page[field].as_array().unwrap().clone()).collect()
+}
+
+#[test]
+fn compressed_secrets_are_hidden_and_their_inflated_size_ends_a_page() {
+    if is_omitted() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    let value = compressed(&secret(&"x".repeat(1_500_000)));
+    for key in ["r/0", "r/1", "r/2", "r/3", "s", "s", "s", "s"] {
+        put(&server, key, &value);
+    }
+    let is_hidden = |object: &Value| object["data"]["password"] == "(hidden, 1500000 bytes)";
+    let hidden_count = |entries: &[Value]| entries.iter().filter(|entry| is_hidden(&entry["object"])).count();
+    let counts = |pages: Vec<Vec<Value>>| Vec::from_iter(pages.iter().map(|entries| hidden_count(entries)));
+    assert!(is_hidden(&get(&server, "/kv/s?decode")));
+    assert_eq!(get(&server, "/kv/s?decode&secrets")["data"]["password"], base64("x".repeat(1_500_000)));
+    assert_eq!(counts(pages(&server, "/kv/r/", "?decode", "keys")), [1; 4]);
+    assert_eq!(counts(pages(&server, "/kv/s", "?history&decode", "history")), [3, 1]);
+    assert_eq!(pages(&server, "/kv/r/", "", "keys").len(), 1);
+
+    assert_eq!(server.client().request("DELETE", "/kv/r/?recursive", b"").unwrap().status, 200);
+    let changes = get(&server, "/kv/r/?watch&since=9&wait=60&prev&decode");
+    let previous = Vec::from_iter(changes["events"].as_array().unwrap().iter().map(|event| event["prev"].clone()));
+    assert_eq!(hidden_count(&previous), 4);
+
+    put(&server, "s", &value[..value.len() - 1]);
+    let damaged = server.client().get("/kv/s?decode").unwrap();
+    assert!(damaged.status == 422 && damaged.text().contains("wrong checksum"), "{}", damaged.text());
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
-    decode::{self, PART_BYTES},
+    decode::{self, Batch, PART_BYTES},
     events::EventWriter,
 };
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
         call::within,
         watch::{Watch, Watcher},
     },
-    base::{error::ApiError, proto::etcdserverpb::RangeRequest},
+    base::{error::ApiError, kubernetes::plain_bytes, proto::etcdserverpb::RangeRequest},
     service::{Count, NameFilter, WatchRefusal},
     store::{
         limits::Hold,
@@ -179,13 +179,13 @@ impl Changes {
 
     /// Decodes the next events of a batch. One revision can have any number of events, so its text comes in parts.
     async fn decode_part(&mut self, events: Arc<EventBatch>, start: usize) -> Result<Delivered, ApiError> {
-        let positions = start..events.len().min(start + PART_EVENTS_MAX);
-        let largest = events[positions.clone()]
-            .iter()
-            .map(|event| event.record.kv.value.len() + event.previous.as_ref().map_or(0, |kv| kv.value.len()))
-            .max();
+        let sizes = events[start..events.len().min(start + PART_EVENTS_MAX)].iter().map(|event| {
+            plain_bytes(&event.record.kv.value) + event.previous.as_ref().map_or(0, |kv| plain_bytes(&kv.value))
+        });
+        let Batch { entries, largest_bytes } = Batch::of(sizes);
+        let positions = start..start + entries;
         let (writer, batch) = (self.writer, Arc::clone(&events));
-        let (text, end) = decode::part(&self.watch.connection, largest.unwrap_or(0), move |connection, out| {
+        let (text, end) = decode::part(&self.watch.connection, largest_bytes, move |connection, out| {
             writer.changes(out, &batch, positions, PART_BYTES, connection.api().services.kv.stamps())
         })
         .await?;

@@ -16,7 +16,7 @@ use crate::{
     api::{connection::connections::Connection, listen::panics::run_blocking, pipeline::call::Call},
     base::{
         error::ApiError,
-        kubernetes::{self, DecodeOptions, Decoded},
+        kubernetes::{self, DecodeOptions, Decoded, plain_bytes},
         proto::mvccpb::KeyValue,
     },
     store::mvcc::Stamp,
@@ -24,6 +24,8 @@ use crate::{
 
 /// A decoded part of a watch ends when its text reaches this size, in bytes. The last message may exceed the limit.
 pub(super) const PART_BYTES: usize = 256 << 10;
+/// A batch ends when its inflated values reach this size, in bytes. The last value may exceed the limit.
+const BATCH_BYTES: usize = 4 << 20;
 
 /// Takes the parameters `decode` and `secrets`.
 pub(super) fn requested(parameters: &mut Parameters, with_values: bool) -> Result<Values, Failure> {
@@ -35,9 +37,32 @@ pub(super) fn requested(parameters: &mut Parameters, with_values: bool) -> Resul
     }
 }
 
-/// Returns the memory for writing one value, which may also be a value that is not an object, in bytes.
+/// Returns the memory for writing one value with these [`plain_bytes`], in bytes. It includes a copy of the value,
+/// which is inflated or is not an object.
 pub(super) fn memory_bytes(value_bytes: usize) -> usize {
     kubernetes::memory_bytes_max(value_bytes).saturating_add(value_bytes)
+}
+
+/// The first entries of a list, which one task decodes. Few stored bytes can inflate to many, and a hidden Secret has
+/// little text, so neither of these sizes limits the work.
+pub(super) struct Batch {
+    pub(super) entries: usize,
+    pub(super) largest_bytes: usize,
+}
+
+impl Batch {
+    /// Takes the [`plain_bytes`] of each entry.
+    pub(super) fn of(sizes: impl Iterator<Item = usize>) -> Batch {
+        let (mut batch, mut total_bytes) = (Batch { entries: 0, largest_bytes: 0 }, 0);
+        for bytes in sizes {
+            batch = Batch { entries: batch.entries + 1, largest_bytes: batch.largest_bytes.max(bytes) };
+            total_bytes += bytes;
+            if total_bytes >= BATCH_BYTES {
+                break;
+            }
+        }
+        batch
+    }
 }
 
 /// Returns the body of the response for one key as JSON, or `None` if the response is the unchanged value.
@@ -50,7 +75,7 @@ pub(super) async fn key(
 ) -> Result<Option<Vec<u8>>, Failure> {
     // Release first: requests that hold memory while they wait for more could deadlock.
     call.memory.release();
-    call.memory.reserve(memory_bytes(kv.value.len())).await?;
+    call.memory.reserve(memory_bytes(plain_bytes(&kv.value))).await?;
     let text = run_blocking(move || Ok(key_text(&kv, stamp, show_secrets, as_entry))).await?;
     text.map_err(undecodable)
 }

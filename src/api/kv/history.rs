@@ -8,14 +8,14 @@ use hyper::header::HeaderValue;
 
 use super::{
     context::Context,
-    decode,
+    decode::{self, Batch},
     entry::{Values, write_fields, write_key, write_stamp},
     page::{query_with_token, set_link},
     problem::{Failure, not_found},
 };
 use crate::{
     api::codec::write::{self, Array, Object},
-    base::{error::ApiError, task::pool::run_blocking},
+    base::{error::ApiError, kubernetes::plain_bytes, task::pool::run_blocking},
     store::mvcc::{KeyHistory, StampReader},
 };
 
@@ -38,7 +38,7 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
     context.call.memory.reserve(HISTORY_MEMORY_BYTES).await?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let kv = &context.api.services.kv;
-    let history =
+    let mut history =
         kv.history(&context.call.caller, key.clone(), before.unwrap_or(i64::MAX), limit, HISTORY_BYTES_MAX).await?;
     if history.versions.is_empty() {
         let is_compacted = before.is_some() && history.compact_revision > 0;
@@ -46,8 +46,11 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
     }
     let (revision, query) = (history.revision, context.head.uri.query().unwrap_or_default());
     let (text, next) = if values.are_decoded() {
-        let largest = history.versions.iter().filter_map(|(_, kv)| Some(kv.as_ref()?.value.len())).max();
-        let decode_bytes = decode::memory_bytes(largest.unwrap_or(0));
+        let batch =
+            Batch::of(history.versions.iter().map(|(_, kv)| kv.as_ref().map_or(0, |kv| plain_bytes(&kv.value))));
+        history.more |= batch.entries < history.versions.len();
+        history.versions.truncate(batch.entries);
+        let decode_bytes = decode::memory_bytes(batch.largest_bytes);
         context.call.memory.reserve(HISTORY_MEMORY_BYTES.saturating_add(decode_bytes)).await?;
         let (connection, query) = (Arc::clone(&context.call.connection), query.to_owned());
         let write = move || Ok(write_page(&key, &history, values, connection.api().services.kv.stamps(), &query));

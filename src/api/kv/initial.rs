@@ -6,13 +6,14 @@ use bytes::Bytes;
 
 use super::{
     changes::WatchedKeys,
-    decode::{self, PART_BYTES},
+    decode::{self, Batch, PART_BYTES},
     entry::Values,
 };
 use crate::{
     api::{listen::budget::Grant, pipeline::watch::Watcher},
     base::{
         error::ApiError,
+        kubernetes::plain_bytes,
         proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     },
     service::{Count, read_error},
@@ -103,9 +104,10 @@ async fn read(
 async fn write_decoded(
     keys: &WatchedKeys,
     text: &mut Vec<u8>,
-    pairs: Vec<KeyValue>,
+    mut pairs: Vec<KeyValue>,
 ) -> Result<Option<Bytes>, ApiError> {
-    let largest_bytes = pairs.iter().map(|kv| kv.value.len()).max().unwrap_or(0);
+    let Batch { entries, largest_bytes } = Batch::of(pairs.iter().map(|kv| plain_bytes(&kv.value)));
+    pairs.truncate(entries);
     let (mut names, writer) = (Vec::from_iter(pairs.iter().map(|kv| kv.key.clone())), keys.writer);
     let (decoded, written) = decode::part(&keys.watcher.connection, largest_bytes, move |_, out| {
         for (position, kv) in pairs.iter().enumerate() {

@@ -22,7 +22,7 @@ use crate::{
         },
         listen::panics::run_blocking,
     },
-    base::{error::ApiError, proto::etcdserverpb::RangeRequest},
+    base::{error::ApiError, kubernetes::plain_bytes, proto::etcdserverpb::RangeRequest},
     service::{Count, NameFilter, RangeRead, read_error},
     store::mvcc::{KeyValueRef, LevelEntry, MvccError},
 };
@@ -86,14 +86,15 @@ struct EntryWriter {
 impl EntryWriter {
     /// Writes an entry. Returns the bytes that it adds to the size of the page.
     fn write(&mut self, out: &mut Vec<u8>, kv: KeyValueRef<'_>) -> usize {
-        if self.values.are_decoded() && kv.value.len() > self.value_bytes_max {
-            self.skipped_bytes = Some(kv.value.len());
+        let value_bytes = if self.values.are_decoded() { plain_bytes(kv.value) } else { kv.value.len() };
+        if self.values.are_decoded() && value_bytes > self.value_bytes_max {
+            self.skipped_bytes = Some(value_bytes);
             return FOLDER_PAGE_BYTES_MAX;
         }
         let start = out.len();
         write_entry_as(out, kv, self.values);
         let decoded_bytes = if self.values.are_decoded() { out.len() - start } else { 0 };
-        decoded_bytes.max(kv.key.len() + kv.value.len())
+        decoded_bytes.max(kv.key.len() + value_bytes)
     }
 }
 

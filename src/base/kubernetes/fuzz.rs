@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{DecodeOptions, Decoded, decode, last_manager, memory_bytes_max, to_yaml};
+use super::{DecodeOptions, Decoded, decode, last_manager, memory_bytes_max, plain_bytes, to_yaml};
 
 /// Decodes a value. Panics unless its JSON is within the memory bound and can be parsed, and its YAML is printable.
 pub fn kubernetes_object(value: &[u8]) {
@@ -11,7 +11,7 @@ pub fn kubernetes_object(value: &[u8]) {
             continue;
         };
         let json = object.to_string();
-        assert!(json.len() <= memory_bytes_max(value.len()) / 2, "{} bytes of JSON", json.len());
+        assert!(json.len() <= memory_bytes_max(plain_bytes(value)) / 2, "{} bytes of JSON", json.len());
         serde_json::from_str::<Value>(&json).expect("a client can parse the JSON");
         let yaml = to_yaml(&object);
         assert!(!yaml.starts_with('#'), "{yaml}");

@@ -25,7 +25,7 @@ const ELEMENT_BYTES: usize = 112;
 const ALLOCATION_BYTES: usize = 32;
 const INDENT_BYTES: usize = 2;
 
-/// The reason why a value cannot be decoded. The text never contains a part of the value.
+/// The reason why a value cannot be decoded. The text never contains a part of the object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
     #[error("the object is damaged: {0}")]
@@ -36,6 +36,8 @@ pub(crate) enum DecodeError {
     TooManyParts,
     #[error("the object is too deep to decode: the limit is {DEPTH_MAX} levels")]
     TooDeep,
+    #[error("the object is compressed with the unknown algorithm {0}")]
+    UnknownCompression(u8),
 }
 
 /// Returns a bound on the memory for decoding a value of this size, including the JSON text of the result.

@@ -1,10 +1,11 @@
 //! Decodes the objects that the API server of Kubernetes stores, into the JSON that it would return for them.
 //!
-//! The formats are protobuf, JSON and CBOR. Any input is safe: its size, its depth and the memory of the result are
-//! limited. The data of Secrets is hidden unless the caller asks for it. `docs/internals/kubernetes-objects.md`
-//! describes the table of fields.
+//! The formats are protobuf, JSON and CBOR, each plain or compressed. Any input is safe: its size, its depth and the
+//! memory of the result are limited. The data of Secrets is hidden unless the caller asks for it.
+//! `docs/internals/kubernetes-objects.md` describes the table of fields.
 
 mod cbor;
+mod frame;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod json;
@@ -25,6 +26,7 @@ use serde_json::Value;
 
 use self::limits::Budget;
 pub(crate) use self::{
+    frame::plain_bytes,
     limits::{DECODED_VALUE_BYTES_MAX, DecodeError, memory_bytes_max},
     yaml::to_yaml,
 };
@@ -50,8 +52,24 @@ pub(crate) enum Decoded {
     Other,
 }
 
+/// Returns true if a value begins like an object in a format other than JSON.
+pub(crate) fn is_binary_object(value: &[u8]) -> bool {
+    [protobuf::PREFIX, cbor::PREFIX, frame::PREFIX].iter().any(|prefix| value.starts_with(prefix))
+}
+
 /// Decodes a stored value. The keys of the result are sorted.
 pub(crate) fn decode(value: &[u8], options: DecodeOptions) -> Result<Decoded, DecodeError> {
+    if !value.starts_with(frame::PREFIX) {
+        return decode_plain(value, options);
+    }
+    match decode_plain(&frame::unpack(value)?, options)? {
+        // The caller would print the bytes of another value, and those of a nested frame may be a Secret.
+        Decoded::Other => Err(DecodeError::Damaged("its compression frame contains no object")),
+        decoded => Ok(decoded),
+    }
+}
+
+fn decode_plain(value: &[u8], options: DecodeOptions) -> Result<Decoded, DecodeError> {
     if let Some(rest) = value.strip_prefix(ENCRYPTED_PREFIX) {
         let name = rest.iter().take(PROVIDER_BYTES_MAX).take_while(|byte| byte.is_ascii_alphanumeric());
         let provider: String = name.copied().map(char::from).collect();

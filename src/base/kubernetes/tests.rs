@@ -1,5 +1,8 @@
 //! Tests with small inputs. The suite `kubernetes_objects` compares every kind with Kubernetes itself.
 
+use std::io::Write as _;
+
+use flate2::{Compression, write::DeflateEncoder};
 use serde_json::json;
 
 use super::{schema::Content, *};
@@ -173,6 +176,97 @@ fn limits_size_depth_and_expansion() {
 
     let empty_containers = stored("v1", "Pod", &[field(2, field(2, "").repeat(10_000))]);
     assert_eq!(hidden(&empty_containers), Err(DecodeError::TooManyParts));
+}
+
+fn framed(algorithm: u8, body: &[u8]) -> Vec<u8> {
+    let head = [b"\0k8s", &[algorithm][..]].concat();
+    let checksum = crc32c::crc32c(&[&head, body].concat());
+    [&head, &checksum.to_le_bytes()[..], body].concat()
+}
+
+/// Returns the body of a frame with DEFLATE.
+fn deflated(plain: &[u8], declared_bytes: usize) -> Vec<u8> {
+    let mut encoder = DeflateEncoder::new(varint(declared_bytes as u64), Compression::fast());
+    encoder.write_all(plain).unwrap();
+    encoder.finish().unwrap()
+}
+
+fn compressed(plain: &[u8]) -> Vec<u8> {
+    framed(1, &deflated(plain, plain.len()))
+}
+
+fn secret() -> Vec<u8> {
+    stored("v1", "Secret", &[nested(2, &[field(1, "a"), field(2, "hello".repeat(100))])])
+}
+
+#[test]
+fn a_frame_decodes_like_its_content() {
+    let json = br#"{"apiVersion":"v1","kind":"Secret","data":{"a":"aGVsbG8="}}"#;
+    // The memory for this object follows from its inflated size.
+    let large = format!(r#"{{"apiVersion":"v1","kind":"A","a":"{}"}}"#, "a".repeat(DECODED_VALUE_BYTES_MAX - 37));
+    assert_eq!(large.len(), DECODED_VALUE_BYTES_MAX);
+    for plain in [&deployment(), &secret(), CBOR_SECRET, json, large.as_bytes()] {
+        for frame in [framed(0, plain), compressed(plain)] {
+            assert_eq!(plain_bytes(&frame), plain.len().max(frame.len()));
+            assert!(is_binary_object(&frame));
+            for show_secrets in [false, true] {
+                let options = DecodeOptions { mod_revision: 9, show_secrets };
+                assert_eq!(object(&frame, options), object(plain, options));
+            }
+        }
+    }
+    assert_eq!(object(&compressed(&secret()), <_>::default())["data"]["a"], "(hidden, 500 bytes)");
+    assert_eq!(hidden(b"\0k8"), Ok(Decoded::Other));
+}
+
+#[test]
+fn rejects_damaged_frames() {
+    let (plain, bytes) = (secret(), secret().len());
+    let body = deflated(&plain, bytes);
+    for (frame, problem) in [
+        (b"\0k8s\0abc".to_vec(), "is incomplete"),
+        ([&framed(0, &plain)[..], b"x"].concat(), "wrong checksum"),
+        (framed(2, &plain), "unknown algorithm 2"),
+        (framed(1, b""), "has no size"),
+        (framed(1, &[0xff; 20]), "has no size"),
+        (framed(1, &deflated(&plain, 0)), "declared size"),
+        (framed(1, &deflated(&plain, bytes - 1)), "declared size"),
+        (framed(1, &deflated(&plain, bytes + 1)), "declared size"),
+        (framed(1, &deflated(&vec![0; 1 << 20], 100)), "declared size"),
+        (framed(1, &body[..body.len() - 1]), "declared size"),
+        (framed(1, b"\x05\xff\xff"), "is invalid"),
+        (framed(1, &deflated(&plain, DECODED_VALUE_BYTES_MAX + 1)), "too large"),
+        (framed(1, &deflated(&plain, usize::MAX)), "too large"),
+        (framed(0, b""), "no object"),
+        (framed(0, &plain[1..]), "no object"),
+        (framed(0, &framed(0, &plain)), "no object"),
+        (compressed(&compressed(&plain)), "no object"),
+    ] {
+        let error = hidden(&frame).unwrap_err().to_string();
+        assert!(error.contains(problem), "{frame:?}: {error}");
+        assert!(plain_bytes(&frame) <= (bytes + 1).max(frame.len()), "{frame:?}");
+    }
+}
+
+#[test]
+fn detects_each_changed_byte_of_a_frame() {
+    for frame in [framed(0, &secret()), compressed(&secret())] {
+        for position in frame::PREFIX.len()..frame.len() {
+            let mut changed = frame.clone();
+            changed[position] ^= 1;
+            assert!(hidden(&changed).is_err() && hidden(&frame[..position]).is_err(), "{position}");
+        }
+    }
+}
+
+#[test]
+fn survives_changed_streams_with_a_valid_checksum() {
+    let (mut random, original) = (fastrand::Rng::with_seed(1), deflated(&deployment(), deployment().len()));
+    for _ in 0..2000 {
+        let mut body = original.clone();
+        body[random.usize(..original.len())] = random.u8(..);
+        fuzz::kubernetes_object(&framed(1, &body));
+    }
 }
 
 #[test]

@@ -115,8 +115,7 @@ impl Readable {
 
 /// Suggests `--decode` after a binary object of Kubernetes was printed on a terminal.
 pub(super) fn hint(value: &[u8]) -> io::Result<()> {
-    let is_binary_object = value.starts_with(b"k8s\0") || value.starts_with(b"\xd9\xd9\xf7");
-    if is_binary_object && io::stdout().is_terminal() {
+    if kubernetes::is_binary_object(value) && io::stdout().is_terminal() {
         write_error("hint: this looks like an object of Kubernetes: add --decode to read it\n")?;
     }
     Ok(())

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{exec::server, revgate, run, text};
 use crate::{
-    decode::{DAMAGED, ENCRYPTED, deployment, put, secret},
+    decode::{DAMAGED, ENCRYPTED, compressed, deployment, put, secret},
     support::base64,
 };
 
@@ -46,7 +46,10 @@ fn commands_show_objects_and_their_changed_fields() {
 fn a_changed_secret_is_named_but_not_revealed() {
     let (_dir, server) = server();
     put(&server, "s", &secret("hunter1"));
-    put(&server, "s", &secret("hunter2"));
+    put(&server, "s", &compressed(&secret("hunter2")));
+    for line in ["get s --decode", "get s --decode --json", "log s --decode"] {
+        assert!(text(&server, line).contains("(hidden, 7 bytes)"), "{line}");
+    }
     for line in ["history s --decode", "diff s --revision 2 --decode"] {
         let output = text(&server, line);
         assert!(output.ends_with("  data.password: changed (hidden, 7 bytes)\n"), "{output}");

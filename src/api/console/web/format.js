@@ -45,6 +45,7 @@ export function label(key) {
 export function kindOf(value) {
 	const [, provider] = value.match(/^k8s:enc:(\w+):/) ?? [];
 	if (provider) return `encrypted (${provider})`;
+	if (value.startsWith("\0k8s")) return "compressed object";
 	if (/^(k8s\0|\xd9\xd9\xf7)/.test(value)) return value.match(/^k8s\0\n.\n.[\w./-]+\x12.(\w+)/s)?.[1] ?? "object";
 	const { apiVersion, kind } = value[0] === "{" && value.includes('"apiVersion"') && isJson(value) && JSON.parse(value);
 	return typeof apiVersion === "string" && typeof kind === "string" ? label(kind.slice(0, 100)) : "";
