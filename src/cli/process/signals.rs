@@ -12,7 +12,7 @@ use tokio::{
     sync::mpsc,
 };
 
-use super::{child::EXIT_SIGNALED, table};
+use super::child::EXIT_SIGNALED;
 use crate::base::task;
 
 /// Signals that ask this process to end.
@@ -102,5 +102,6 @@ pub(in crate::cli) fn end_by(signal: Signal) -> ExitCode {
 /// does not provide it.
 fn ignored_signals() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    table::signal_mask(&status, "SigIgn:").unwrap_or(0)
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }

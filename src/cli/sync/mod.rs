@@ -6,6 +6,8 @@ mod folder;
 mod origin;
 mod receivers;
 mod reload;
+mod reload_error;
+mod signaler;
 mod staleness;
 mod synchronizer;
 mod timers;

@@ -1,19 +1,18 @@
 //! Tells a program that its files have changed: runs a command, sends a signal, or calls a URL.
 
-use std::{cell::RefCell, ffi::OsString, time::Duration};
+use std::{ffi::OsString, time::Duration};
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args, ValueEnum, ValueHint};
-use rustix::process::{Pid, Signal, kill_process};
-use thiserror::Error;
+use rustix::process::Signal;
 use url::Url;
 
-use super::receivers;
+use super::{reload_error::ReloadError, signaler::Signaler};
 use crate::{
     base::input::parse_duration,
     cli::{
         client::CommandError,
-        process::{child, runner::Runner, table},
+        process::{child, runner::Runner},
     },
     net::webhook::Webhook,
 };
@@ -31,6 +30,12 @@ pub(super) struct ReloadFlags<const LAZY: bool = true> {
     #[arg(long, value_name = "SIGNAL", default_value = "HUP", ignore_case = true, requires = "reload_process")]
     #[arg(conflicts_with_all = ["reload_url", "program"])]
     reload_signal: ReloadSignal,
+
+    /// Time that a process needs to install its signal handler. A younger process gets the signal when it reaches this
+    /// age. The default is 10s, and 0s for INT, QUIT and TERM.
+    #[arg(long, value_name = "DURATION", value_parser = parse_delay, requires = "reload_process")]
+    #[arg(conflicts_with_all = ["reload_url", "program"])]
+    reload_min_age: Option<Duration>,
 
     /// After a change, send a POST request to this URL.
     #[arg(long, value_name = "URL", value_hint = ValueHint::Url)]
@@ -79,32 +84,15 @@ fn parse_delay(text: &str) -> Result<Duration, String> {
     Some(parse_duration(text)?).filter(|delay| delay.as_secs() <= 3_600).ok_or_else(|| "expected at most 1h".into())
 }
 
-#[derive(Debug, Error)]
-pub(super) enum ReloadError {
-    /// The program has not learned of the change, and may have read the previous files.
-    #[error("failed to reach --reload-url: {0}")]
-    Unreachable(String),
-    /// The program will read the files at its start.
-    #[error("no process is named {0}. In a pod, set shareProcessNamespace")]
-    NotRunning(String),
-    /// The signal would end the program, which may still be starting.
-    #[error("process {0} does not handle the signal yet. To end it instead, add --reload-signal TERM")]
-    NoHandler(Pid),
-    #[error("{0}")]
-    Failed(String),
-}
-
 enum Action<'a> {
     Run(&'a Runner),
-    Signal(&'a OsString),
+    Signal(Signaler<'a>),
     Call(Webhook),
 }
 
 pub(super) struct Reload<'a> {
     flags: &'a ReloadFlags,
     action: Action<'a>,
-    /// Processes that have had their signal for the current files.
-    signaled: RefCell<Vec<Pid>>,
 }
 
 impl<'a> Reload<'a> {
@@ -115,7 +103,7 @@ impl<'a> Reload<'a> {
         timeout: Duration,
     ) -> Result<Option<Reload<'a>>, CommandError> {
         let action = match (&flags.reload_process, &flags.reload_url) {
-            (Some(name), _) => Action::Signal(name),
+            (Some(name), _) => Action::Signal(Signaler::new(name, flags.reload_signal.into(), flags.reload_min_age)),
             (None, Some(url)) => {
                 // The URL may contain a password, so no message shows it.
                 let invalid = |problem| CommandError::Failed(format!("--reload-url: {problem}"));
@@ -126,7 +114,7 @@ impl<'a> Reload<'a> {
             (None, None) if flags.program.is_empty() => return Ok(None),
             (None, None) => Action::Run(runner),
         };
-        Ok(Some(Reload { flags, action, signaled: RefCell::default() }))
+        Ok(Some(Reload { flags, action }))
     }
 
     /// Returns true if the files must not change during a reload.
@@ -135,7 +123,9 @@ impl<'a> Reload<'a> {
     }
 
     pub(super) fn note_change(&self) {
-        self.signaled.borrow_mut().clear();
+        if let Action::Signal(signaler) = &self.action {
+            signaler.note_change();
+        }
     }
 
     pub(super) async fn run(&self, revision: i64) -> Result<(), ReloadError> {
@@ -150,37 +140,12 @@ impl<'a> Reload<'a> {
                     Err(error) => Err(ReloadError::Failed(format!("failed to run {name}: {error}"))),
                 }
             }
-            Action::Signal(name) => self.signal(name),
+            Action::Signal(signaler) => signaler.run(),
             Action::Call(webhook) => match webhook.call().await.map_err(ReloadError::Unreachable)? {
                 200..300 => Ok(()),
                 status @ (429 | 502..=504) => Err(ReloadError::Unreachable(format!("status {status}"))),
                 status => Err(ReloadError::Failed(format!("--reload-url has responded with status {status}"))),
             },
         }
-    }
-
-    /// Sends the signal once to each process with a name, as soon as it handles the signal.
-    fn signal(&self, name: &OsString) -> Result<(), ReloadError> {
-        let found = receivers::find(name)
-            .map_err(|error| ReloadError::Failed(format!("failed to list the processes: {error}")))?;
-        if found.is_empty() {
-            return Err(ReloadError::NotRunning(name.display().to_string()));
-        }
-        let (signal, mut signaled) = (Signal::from(self.flags.reload_signal), self.signaled.borrow_mut());
-        let is_meant_to_end = [Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal);
-        let (mut result, mut waiting) = (Ok(()), None);
-        for pid in found {
-            if signaled.contains(&pid) {
-                continue;
-            }
-            if !is_meant_to_end && !table::handles(pid, signal) {
-                waiting = Some(pid);
-            } else if let Err(error) = kill_process(pid, signal) {
-                result = Err(format!("failed to signal process {pid}: {error}. Run both programs as the same user"));
-            } else {
-                signaled.push(pid);
-            }
-        }
-        waiting.map_or(result.map_err(ReloadError::Failed), |pid| Err(ReloadError::NoHandler(pid)))
     }
 }

@@ -16,6 +16,7 @@ use super::{
     folder::{Event, Folder, Reader},
     origin::Origin,
     reload::Reload,
+    reload_error::ReloadError,
     staleness::Staleness,
     timers::{ReloadTimer, WriteTimer, at},
 };
@@ -66,12 +67,16 @@ impl<'a> Synchronizer<'a> {
             return Err(CommandError::Failed(format!("keeping the previous files: {cause}")));
         }
         let Some(reload) = self.reload.filter(|_| self.directory.needs_reload()) else { return Ok(()) };
+        reload.note_change();
         let (mut attempts, began) = (ReloadTimer::new(Duration::ZERO), Instant::now());
         while let Err(error) = reload.run(self.written_revision).await {
-            let Some(retry_at) = attempts.retry_time(&error).filter(|time| *time - began < self.reader.patience) else {
+            // The minimum age limits this wait, and may exceed the timeout.
+            let is_postponed = matches!(error, ReloadError::TooYoung { .. });
+            let is_in_time = |time: &Instant| is_postponed || *time - began < self.reader.patience;
+            let Some(retry_at) = attempts.retry_time(&error).filter(is_in_time) else {
                 return Err(CommandError::Failed(error.to_string()));
             };
-            attempts.failure.set(Some(error.to_string()));
+            attempts.report(Some(&error));
             at(Some(retry_at)).await;
         }
         self.directory.note_reload();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{self, Instant};
 
-use super::{reload::ReloadError, staleness::Staleness};
+use super::{reload_error::ReloadError, staleness::Staleness};
 use crate::{cli::client::CommandError, net::Backoff};
 
 /// Minimum time between two versions of the files. A busy folder gets fewer versions than revisions.
@@ -15,8 +15,8 @@ const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const DELAYS_MAX: u32 = 10;
 /// Pauses between attempts to reach the URL of a reload.
 const RELOAD_RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-/// Time between two checks if a program handles its signal.
-const HANDLER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Time between two checks if a process is old enough for its signal.
+const AGE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct WriteTimer {
     is_needed: bool,
@@ -62,11 +62,14 @@ pub(super) struct ReloadTimer {
     retries: Backoff,
     /// The error of the last reload.
     pub(super) failure: Staleness,
+    /// The process for which the reload waits.
+    postponement: Staleness,
 }
 
 impl ReloadTimer {
     pub(super) fn new(delay: Duration) -> ReloadTimer {
-        ReloadTimer { delay, planned: None, retries: RELOAD_RETRIES, failure: Staleness::new("reload failed") }
+        let (failure, postponement) = (Staleness::new("reload failed"), Staleness::new("reload postponed"));
+        ReloadTimer { delay, planned: None, retries: RELOAD_RETRIES, failure, postponement }
     }
 
     /// Plans a reload, or postpones the planned one.
@@ -88,10 +91,18 @@ impl ReloadTimer {
     pub(super) fn retry_time(&mut self, error: &ReloadError) -> Option<Instant> {
         let pause = match error {
             ReloadError::Unreachable(_) => self.retries.next_pause(),
-            ReloadError::NoHandler(_) => HANDLER_CHECK_INTERVAL,
+            ReloadError::TooYoung { .. } => AGE_CHECK_INTERVAL,
             ReloadError::NotRunning(_) | ReloadError::Failed(_) => return None,
         };
         Some(Instant::now() + pause)
+    }
+
+    /// Logs the error of an attempt, unless it is that of the previous one.
+    pub(super) fn report(&mut self, error: Option<&ReloadError>) {
+        let text = error.map(ToString::to_string);
+        let is_postponed = matches!(error, Some(ReloadError::TooYoung { .. }));
+        self.postponement.set(text.clone().filter(|_| is_postponed));
+        self.failure.set(text.filter(|_| !is_postponed));
     }
 
     /// Logs a failure, and plans another attempt if that can help. Returns true if the current files need no further
@@ -104,7 +115,7 @@ impl ReloadTimer {
             self.failure.set(None);
             self.retries = RELOAD_RETRIES;
         }
-        self.failure.set(result.as_ref().err().map(ToString::to_string));
+        self.report(result.as_ref().err());
         let is_done = matches!(result, Ok(()) | Err(ReloadError::NotRunning(_)));
         if is_done {
             self.failure.set(None);

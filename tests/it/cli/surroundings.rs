@@ -1,4 +1,4 @@
-//! Long-running commands among proxies, lost stores, hanging programs and programs that are still starting.
+//! Long-running commands among proxies, lost stores and hanging programs.
 
 use std::{
     fs,
@@ -198,31 +198,6 @@ fn a_program_that_hangs_causes_a_warning() {
     log.wait_for("changes wait");
     running.send(Signal::TERM);
     assert_eq!(running.wait().code(), Some(0));
-}
-
-#[test]
-fn a_reload_finds_a_script_and_waits_for_its_handler() {
-    let (dir, server) = server();
-    let name = format!("starting-{}.sh", std::process::id());
-    let script = "echo started; until [ -e $1 ]; do sleep 0.05; done; trap 'echo reloaded' USR1; echo ready; \
-                  while [ ! -e end ]; do sleep 0.05; done; echo ended";
-    fs::write(dir.path().join(&name), script).unwrap();
-    let [mut early, mut late] = [".", "go"].map(|awaited| {
-        let mut program = Command::new("sh");
-        program.args([&name, awaited]).current_dir(dir.path());
-        Running::start(program)
-    });
-    assert_eq!([early.line(), early.line(), late.line()], ["started", "ready", "started"]);
-    text(&server, "put a/x 1");
-    let (running, log) = follow(&server, dir.path(), &["--once", "--reload-process", &name, "--reload-signal=USR1"]);
-    log.wait_for("does not handle the signal yet");
-    assert_eq!(early.line(), "reloaded");
-    fs::write(dir.path().join("go"), "").unwrap();
-    assert_eq!(running.wait().code(), Some(0));
-    fs::write(dir.path().join("end"), "").unwrap();
-    let mut lines = [late.line(), late.line(), late.line(), early.line()];
-    lines.sort();
-    assert_eq!(lines, ["ended", "ended", "ready", "reloaded"]);
 }
 
 #[test]

@@ -187,6 +187,9 @@ fn invalid_options_write_nothing() {
         "a/ files --reload-signal=HUP",
         "a/ files --reload-signal=HUP -- true",
         "a/ files --reload-delay=1s",
+        "a/ files --reload-min-age=1s",
+        "a/ files --reload-min-age=1s -- true",
+        "a/ files --reload-process=x --reload-min-age=2h",
         "a/ files --reload-url=localhost:1",
         "a/ files --reload-process=x -- true",
     ] {
@@ -274,7 +277,7 @@ fn a_reload_signals_only_the_parent_among_the_processes_with_a_name() {
     let mut program = Running::start(program);
     let worker = program.program();
     text(&server, "put a/x 1");
-    once(&server, dir.path(), &["--reload-process", &name, "--reload-signal=usr1"]);
+    once(&server, dir.path(), &["--reload-process", &name, "--reload-signal=usr1", "--reload-min-age=0s"]);
     assert_eq!(program.line(), "reloaded");
     assert!(super::exec::is_alive(worker));
     text(&server, "put a/x 2");
