@@ -3,7 +3,7 @@
 # It also tests the metrics, the warning about overridden variables, and the address 0.0.0.0 beside etcd.
 source "$(dirname "$0")/../../lib.sh"
 
-readonly TESTS=422 LISTENER_TESTS=14
+readonly TESTS=439 LISTENER_TESTS=14
 
 have chromium chromium && node_packages web tests/web/package.json &&
     test_environment ||
