@@ -6,12 +6,15 @@ import contextlib
 import os
 import queue
 import socket
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
+from ._tasks import Tasks
 from ._transport import IDLE_SECONDS_MAX
+from .errors import Refused
 
 
 class Background:
@@ -20,6 +23,7 @@ class Background:
     def __init__(self) -> None:
         # A child keeps the objects of its parent. Their finalizers would disturb the connections that both share.
         self._threads: dict[int, _LoopThread] = {}
+        self._cleanups = Tasks()
 
     def current(self) -> _LoopThread:
         return self._threads.get(os.getpid()) or self._threads.setdefault(os.getpid(), _LoopThread())
@@ -27,8 +31,18 @@ class Background:
     def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return Call(self).run(coroutine)
 
+    def clean_up(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Like `run`, but also for a finalizer, which can run on any thread, and after the threads have stopped."""
+        if sys.is_finalizing():
+            coroutine.close()
+        elif self.current().is_current():
+            self._cleanups.start(coroutine)
+        else:
+            self.run(coroutine)
+
     def retire(self) -> None:
-        self.current().retire()
+        if not sys.is_finalizing():
+            self.current().retire()
 
 
 class Call:
@@ -42,6 +56,9 @@ class Call:
 
     def run[T](self, coroutine: Coroutine[Any, Any, T], undo: Callable[[T], Awaitable[None]] | None = None) -> T:
         """An exception in this thread, such as Ctrl+C, cancels the coroutine, or passes its result to `undo`."""
+        if sys.is_finalizing():
+            coroutine.close()
+            raise Refused("stopped", "Python is shutting down: make the call earlier, for example through atexit")
         if self._thread.is_current():
             coroutine.close()
             raise RuntimeError("a log handler, a login function or a finalizer of a client must not call that client")

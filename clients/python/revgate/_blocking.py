@@ -66,7 +66,7 @@ class Client(_Wrapper[AsyncClient]):
 
     def close(self) -> None:
         """Stops the calls that are running, and closes the connections. Held keys and locks have their `release`."""
-        self._background.run(self._inner.close())
+        self._background.clean_up(self._inner.close())
         self._background.retire()
 
     get = _blocking(AsyncClient.get)
@@ -194,7 +194,7 @@ class _KeyHandle[Inner: AsyncHeld | AsyncLock](_Wrapper[Inner]):
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
-        self._background.run(self._inner.__aexit__(kind))
+        self._background.clean_up(self._inner.__aexit__(kind))
 
     def release(self) -> None:
         """Ends the renewals, and deletes the key unless another client has written it."""

@@ -76,6 +76,27 @@ atexit.register(revgate.Client(url).lock("job", ttl=600).release)
 atexit.register(revgate.Client(url).add, "n")
 """
 
+# Python has stopped all other threads when it finalizes these objects.
+FINALIZERS = """
+import sys, revgate
+client = revgate.Client(sys.argv[1])
+
+class Service:
+    def __del__(self):
+        try:
+            client.get("a")
+        except revgate.Refused as error:
+            assert error.code == "stopped"
+        client.close()
+
+def work():
+    with client.lock("job"):
+        yield
+
+service, steps = Service(), work()
+next(steps)
+"""
+
 UNCLOSED = """
 import asyncio, gc, sys, revgate
 
@@ -113,6 +134,10 @@ def test_the_end_of_a_child_leaves_the_connections_of_its_parent_alone(store):
 def test_calls_work_after_the_main_thread_has_ended(store, client):
     run(AT_EXIT, store)
     assert names(client) == ["n"] and client.get("n").text == "2"
+
+
+def test_finalizers_do_not_hang_the_end_of_a_program(store):
+    run(FINALIZERS, store)
 
 
 def test_a_program_need_not_close_its_clients_or_end_its_tasks(store, client):
