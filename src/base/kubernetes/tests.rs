@@ -187,8 +187,8 @@ fn framed(algorithm: u8, body: &[u8]) -> Vec<u8> {
 /// Returns the body of a frame with DEFLATE.
 fn deflated(plain: &[u8], declared_bytes: usize) -> Vec<u8> {
     let mut encoder = DeflateEncoder::new(varint(declared_bytes as u64), Compression::fast());
-    encoder.write_all(plain).unwrap();
-    encoder.finish().unwrap()
+    encoder.write_all(plain).expect("a vector takes all bytes");
+    encoder.finish().expect("a vector takes all bytes")
 }
 
 fn compressed(plain: &[u8]) -> Vec<u8> {
@@ -242,7 +242,7 @@ fn rejects_damaged_frames() {
         (framed(0, &framed(0, &plain)), "no object"),
         (compressed(&compressed(&plain)), "no object"),
     ] {
-        let error = hidden(&frame).unwrap_err().to_string();
+        let error = hidden(&frame).expect_err("the frame is invalid").to_string();
         assert!(error.contains(problem), "{frame:?}: {error}");
         assert!(plain_bytes(&frame) <= (bytes + 1).max(frame.len()), "{frame:?}");
     }

@@ -1,7 +1,5 @@
 //! Locks: requests that tell their keys from other keys.
 
-use std::pin::pin;
-
 use futures_util::{StreamExt as _, stream};
 
 use super::{Client, ClientError};
@@ -34,7 +32,7 @@ pub(in crate::cli) async fn are_locks(client: &Client, entries: &[(&KeyValue, i6
         });
         open_proofs.push((index, proof));
     }
-    let mut results = pin!(stream::iter(open_proofs).zip(client.read_each(&reads)));
+    let mut results = stream::iter(open_proofs).zip(client.read_each(&reads));
     while let Some(((index, proof), read)) = results.next().await {
         are_locks[index] = holds(&proof, read.map(|mut response| response.kvs.pop()))?;
     }

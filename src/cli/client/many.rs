@@ -46,7 +46,7 @@ impl Client {
     pub(in crate::cli) fn read_each(
         &self,
         requests: &[RangeRequest],
-    ) -> impl Stream<Item = Result<RangeResponse, ClientError>> {
+    ) -> impl Stream<Item = Result<RangeResponse, ClientError>> + Unpin {
         let batches = stream::iter(requests.chunks(V3_STEPS_MAX)).then(move |batch| async move {
             let separately = || self.call_each("/v3/kv/range", batch.to_vec()).right_stream();
             if batch.len() == 1 {
@@ -59,7 +59,8 @@ impl Client {
                 Err(error) => Err(error),
             }
         });
-        batches.try_flatten()
+        // The state of the stream is large, and would add to the future of each caller.
+        Box::pin(batches.try_flatten())
     }
 
     async fn read_together(&self, requests: &[RangeRequest]) -> Result<Vec<RangeResponse>, ClientError> {

@@ -2,10 +2,7 @@
 //!
 //! The store has no list of locks. This command finds them through the names of all keys that the user may read.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    pin::pin,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use clap::Args;
@@ -117,7 +114,7 @@ async fn queues(client: &Client, keys: BTreeSet<Bytes>) -> Result<BTreeMap<Vec<u
 /// Reads keys, and returns those that still exist and belong to a lock.
 async fn read_lock_keys(client: &Client, keys: &[Bytes]) -> Result<Vec<KeyValue>, ClientError> {
     let reads = Vec::from_iter(keys.iter().map(|key| RangeRequest { key: key.clone(), ..Default::default() }));
-    let (mut responses, mut entries) = (pin!(client.read_each(&reads)), Vec::new());
+    let (mut responses, mut entries) = (client.read_each(&reads), Vec::new());
     while let Some(response) = responses.try_next().await? {
         entries.extend(response.kvs.into_iter().filter(|entry| proof(entry).is_some()));
     }
