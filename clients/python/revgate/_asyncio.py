@@ -40,7 +40,7 @@ class AsyncClient:
         tls: Tls = None,
     ) -> None:
         credentials = Credentials.given(user, password, token, token_file)
-        if not 0 < timeout < math.inf:
+        if timeout is None or not 0 < timeout < math.inf:
             raise ValueError("timeout must be a positive number of seconds")
         self._sessions = Sessions(Cluster(Endpoints(endpoints, tls), credentials, timeout))
 

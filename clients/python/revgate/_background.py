@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any
+from typing import Any, cast
 
 from ._tasks import Tasks
 from ._transport import IDLE_SECONDS_MAX
@@ -26,6 +26,10 @@ class Background:
         self._cleanups = Tasks()
 
     def current(self) -> _LoopThread:
+        # gevent runs all threads on one of the system, which has only one event loop. Its clients share that loop.
+        with contextlib.suppress(RuntimeError):
+            if isinstance(loop := asyncio.get_running_loop(), _Loop):
+                return loop.thread
         return self._threads.get(os.getpid()) or self._threads.setdefault(os.getpid(), _LoopThread())
 
     def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
@@ -61,7 +65,7 @@ class Call:
             raise Refused("stopped", "Python is shutting down: make the call earlier, for example through atexit")
         if self._thread.is_current():
             coroutine.close()
-            raise RuntimeError("a log handler, a login function or a finalizer of a client must not call that client")
+            raise RuntimeError("a log handler, a login function or a finalizer must not call a Client")
         try:
             self._thread.post(self._start, coroutine)
             while work := self._inbox.get():
@@ -110,50 +114,79 @@ class _LoopThread:
     def __init__(self) -> None:
         # A signal handler or a finalizer can call the client while its thread has the mutex.
         self._mutex = threading.RLock()
-        self._running: tuple[threading.Thread, _Loop, asyncio.Event] | None = None
+        self._thread: threading.Thread | None = None
+        # None once the thread has decided to end.
+        self._loop: _Loop | None = None
         self._posted, self._idle_after = 0, 0.0
 
     def is_current(self) -> bool:
-        running = self._running
-        return bool(running and running[0] is threading.current_thread())
+        return self._thread is threading.current_thread()
 
     def post(self, callback: Callable[..., object], *arguments: object) -> None:
         with self._mutex:
+            if not self._loop:
+                self._loop = self._start()
+            self._loop.call_soon_threadsafe(callback, *arguments)
             self._posted, self._idle_after = self._posted + 1, time.monotonic() + IDLE_SECONDS_MAX
-            if not self._running:
-                loop, nudge = _Loop(), asyncio.Event()
-                thread = threading.Thread(target=self._serve, args=(loop, nudge), name="revgate", daemon=True)
-                thread.start()
-                self._running = thread, loop, nudge
-            self._running[1].call_soon_threadsafe(callback, *arguments)
 
     def retire(self) -> None:
         """Ends the thread as soon as it has no task."""
         with self._mutex:
             self._idle_after = 0.0
-            if self._running:
-                _, loop, nudge = self._running
-                loop.call_soon_threadsafe(nudge.set)
+            if self._loop:
+                self._loop.call_soon_threadsafe(self._loop.nudge.set)
 
-    def _serve(self, loop: _Loop, nudge: asyncio.Event) -> None:
-        asyncio.run(self._until_idle(nudge), loop_factory=lambda: loop)
+    def _start(self) -> _Loop:
+        started = concurrent.futures.Future[_Loop]()
+        thread = threading.Thread(target=self._serve, args=(self._thread, started), name="revgate", daemon=True)
+        thread.start()
+        self._thread = thread
+        return started.result()
 
-    async def _until_idle(self, nudge: asyncio.Event) -> None:
+    def _serve(self, previous: threading.Thread | None, started: concurrent.futures.Future[_Loop]) -> None:
+        # gevent cannot run two loops at a time.
+        if previous:
+            previous.join(IDLE_SECONDS_MAX)
+        try:
+            with asyncio.Runner(loop_factory=lambda: _Loop(self)) as runner:
+                runner.run(self._until_idle(started))
+        except Exception as error:
+            if started.done():
+                raise
+            started.set_exception(error)
+
+    async def _until_idle(self, started: concurrent.futures.Future[_Loop]) -> None:
+        loop = cast(_Loop, asyncio.get_running_loop())
+        started.set_result(loop)
         while True:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(nudge.wait(), IDLE_SECONDS_MAX / 4)
-            nudge.clear()
-            with self._mutex:
-                posted = self._posted
+                await asyncio.wait_for(loop.nudge.wait(), IDLE_SECONDS_MAX / 4)
+            loop.nudge.clear()
+            posted = self._posted
             # This round of the loop runs what was posted so far.
             await asyncio.sleep(0)
-            with self._mutex:
-                if posted == self._posted and time.monotonic() >= self._idle_after and len(asyncio.all_tasks()) == 1:
-                    self._running = None
-                    return
+            if self._end_if_idle(loop, posted):
+                return
+
+    def _end_if_idle(self, loop: _Loop, posted: int) -> bool:
+        # The holder of the mutex may be in a signal handler that waits for this loop.
+        if not self._mutex.acquire(blocking=False):
+            return False
+        try:
+            is_idle = posted == self._posted and time.monotonic() >= self._idle_after and len(asyncio.all_tasks()) == 1
+            if is_idle and self._loop is loop:
+                self._loop = None
+            return is_idle
+        finally:
+            self._mutex.release()
 
 
 class _Loop(asyncio.SelectorEventLoop):
+    def __init__(self, thread: _LoopThread) -> None:
+        super().__init__()
+        # `nudge` makes the thread check if it is idle.
+        self.thread, self.nudge = thread, asyncio.Event()
+
     async def getaddrinfo(self, *arguments: Any, **options: Any) -> Any:
         """The default executor refuses work once the main thread has ended, and a slow lookup delays the exit."""
         addresses = concurrent.futures.Future[Any]()
@@ -170,6 +203,8 @@ class _Loop(asyncio.SelectorEventLoop):
 
 
 def polled(event: threading.Event | None) -> asyncio.Event | None:
+    if event is not None and not hasattr(event, "is_set"):
+        raise TypeError(f"stop is a threading.Event, not {type(event).__name__}")
     return None if event is None else _PolledEvent(event)
 
 

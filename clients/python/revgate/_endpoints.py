@@ -18,9 +18,7 @@ class Endpoints:
         if tls is not None and "http" in schemes:
             raise ValueError("tls needs endpoints that start with https://")
         if "https" in schemes and not isinstance(tls, ssl.SSLContext):
-            tls = ssl.create_default_context(cafile=None if tls is None else os.fspath(tls))
-            # Python would refuse a CA without `keyUsage`, which revgate, etcd and curl accept.
-            tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+            tls = _context(None if tls is None else os.fspath(tls))
         self.tls = tls if isinstance(tls, ssl.SSLContext) else None
         self.current = self.urls[0]
 
@@ -31,6 +29,17 @@ class Endpoints:
         """Moves on to the next endpoint, unless another call has done so."""
         if self.current == url:
             self.current = self.after(url)
+
+
+def _context(ca_file: str | None) -> ssl.SSLContext:
+    try:
+        context = ssl.create_default_context(cafile=ca_file)
+    except OSError as error:
+        error.add_note(f"tls must name a file with the certificate of a CA, and it is {ca_file!r}")
+        raise
+    # Python would refuse a CA without `keyUsage`, which revgate, etcd and curl accept.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
 
 
 def _checked(url: str) -> str:

@@ -19,7 +19,7 @@ CLEANUP_SECONDS = 3
 
 class KeptKey(ABC):
     def __init__(self, sessions: Sessions, key: str, ttl: float) -> None:
-        if not 0 < ttl < math.inf:
+        if ttl is None or not 0 < ttl < math.inf:
             raise ValueError("ttl must be a positive number of seconds")
         self.key, self._sessions, self._ttl = key, sessions, math.ceil(ttl)
         self.listeners: list[Callable[[], None]] = []

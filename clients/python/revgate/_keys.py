@@ -29,6 +29,10 @@ async def get(caller: Caller, key: str, revision: int | None = None, stale: bool
 
 async def listing(caller: Caller, query: Query, limit: int | None, token: str | None) -> Listing:
     _check_limit(limit)
+    match query:
+        # The server would respond to one key with its value, and not with a list.
+        case {"prefix": [], "key": [key]}:
+            query = {**query, "key": [key, key]}
     retries = Retries(caller.timeout)
     while True:
         try:
@@ -76,6 +80,8 @@ def _check_limit(limit: int | None) -> None:
 
 
 async def transaction(caller: Caller, steps: Steps, conditions: Steps, idempotency_key: str | None = None) -> Committed:
+    if isinstance(steps, Mapping) or isinstance(conditions, Mapping):
+        raise TypeError("steps and conditions are lists of dictionaries")
     steps = [*steps]
     request = wire.transaction(steps, conditions)
     is_read = idempotency_key is None and all("get" in step for step in steps)

@@ -63,8 +63,11 @@ def given(**fields: object) -> dict[str, object]:
 
 def single_step(verb: str, key: str, revision: int | None, **fields: object) -> tuple[Steps, Steps]:
     """Returns the steps and the conditions of a transaction that writes one key."""
+    if not isinstance(key, str):
+        raise TypeError(f"a key is str, not {type(key).__name__}")
     if key.endswith("/"):
-        raise Refused("bad_request", f"{key!r} is a folder, because it ends with a slash")
+        advice = f": to delete all its keys, call transaction([{{'delete': {key!r}}}])" if verb == "delete" else ""
+        raise Refused("bad_request", f"{key!r} is a folder, because it ends with a slash{advice}")
     return [{verb: key, **given(**fields)}], [] if revision is None else [{"key": key, "revision": revision}]
 
 

@@ -56,6 +56,7 @@ def test_a_list_takes_several_folders_and_patterns(client):
     fill(client, ["a/x/up", "a/x/port", "b/y/up", "c/z/up", "motd"])
     found = client.list(["a/", "b/"], keys="motd", match="*/up").entries
     assert [entry.key for entry in found] == ["a/x/up", "b/y/up", "motd"]
+    assert [client.list([], keys=key).entries for key in ("motd", "none")] == [[client.get("motd")], []]
 
 
 @pytest.mark.parametrize("limit", [0, -1, 1.5, "1", True])

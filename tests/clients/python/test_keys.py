@@ -155,7 +155,7 @@ def test_https_needs_a_trusted_certificate(stack, tmp_path):
 def test_settings_without_an_effect_are_errors():
     url = f"http://{HOST}:1"
     cases = [{"user": "a"}, {"password": "SECRET"}, {"token": "SECRET", "token_file": "f"}, {"token": "SECRET\nx"}]
-    cases += [{"timeout": 0}, {"tls": "ca.crt"}, {"endpoints": []}, {"endpoints": f"{url},"}]
+    cases += [{"timeout": 0}, {"timeout": None}, {"tls": "ca.crt"}, {"endpoints": []}, {"endpoints": f"{url},"}]
     cases += [{"endpoints": text} for text in (f"http://a:SECRET@{HOST}", f"ws://{HOST}", f"{url}?a", f"{HOST}:x")]
     for case in cases:
         with pytest.raises(ValueError) as caught:
@@ -164,6 +164,20 @@ def test_settings_without_an_effect_are_errors():
     client = Client(url)
     for call in (lambda: client.hold("a", "", ttl=0), lambda: client.lock("a", wait=-1)):
         with pytest.raises(ValueError):
+            call()
+
+
+def test_wrong_arguments_are_named(client):
+    for call, text in [
+        (lambda: client.transaction({"put": "a", "value": ""}), "lists of dictionaries"),
+        (lambda: client.transaction([], {"key": "a", "exists": True}), "lists of dictionaries"),
+        (lambda: client.put(b"a", ""), "a key is str"),
+        (lambda: client.delete("a/"), r"call transaction\(\[{'delete': 'a/'}]\)"),
+        (lambda: client.hold("a", "", ttl=None), "ttl must"),
+        (lambda: client.watch("a", stop=True), "threading.Event"),
+        (lambda: Client(f"https://{HOST}", tls="missing.crt"), "missing.crt"),
+    ]:
+        with pytest.raises(Exception, match=text):
             call()
 
 

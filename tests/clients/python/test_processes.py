@@ -97,6 +97,39 @@ service, steps = Service(), work()
 next(steps)
 """
 
+GEVENT = """
+import gevent.monkey
+gevent.monkey.patch_all()
+import sys, revgate
+
+def add(_):
+    with revgate.Client(sys.argv[1]) as client:
+        client.update("n", lambda old: str(int(old or 0) + 1))
+
+for _ in range(20):
+    add(None)
+with revgate.Client(sys.argv[1]).lock("job"):
+    gevent.joinall([gevent.spawn(add, None) for _ in range(5)], raise_error=True)
+    assert next(iter(revgate.Mirror(sys.argv[1], "n"))).keys == {"n": b"25"}
+"""
+
+SIGNALS = """
+import contextlib, signal, sys, revgate
+client = revgate.Client(sys.argv[1])
+
+def close(*_):
+    client.close()
+    closings.append(None)
+    signal.setitimer(signal.ITIMER_REAL, 0.002 if len(closings) < 500 else 0)
+
+closings = []
+signal.signal(signal.SIGALRM, close)
+close()
+while len(closings) < 500:
+    with contextlib.suppress(revgate.Refused):
+        client.get("a")
+"""
+
 UNCLOSED = """
 import asyncio, gc, sys, revgate
 
@@ -138,6 +171,14 @@ def test_calls_work_after_the_main_thread_has_ended(store, client):
 
 def test_finalizers_do_not_hang_the_end_of_a_program(store):
     run(FINALIZERS, store)
+
+
+def test_several_clients_work_under_gevent(store):
+    run(GEVENT, store)
+
+
+def test_a_signal_handler_may_close_the_client_at_any_moment(store):
+    run(SIGNALS, store)
 
 
 def test_a_program_need_not_close_its_clients_or_end_its_tasks(store, client):
