@@ -195,11 +195,10 @@ export declare class Client {
     }>;
     /**
      * Returns the versions and deletions of a key that are not compacted, newest first.
-     * @param {string} key @param {{limit?: number, stale?: boolean}} options @returns {Promise<Change[]>}
+     * @param {string} key @param {{limit?: number}} options @returns {Promise<Change[]>}
      */
     history(key: string, options?: {
         limit?: number;
-        stale?: boolean;
     }): Promise<Change[]>;
     /**
      * Copies a key, or a folder with its slash, in one revision.
@@ -278,6 +277,10 @@ export type Turns = {
      */
     last: Promise<void>;
     calls: number;
+    /**
+     * The start of the last attempt.
+     */
+    attemptedAt: number;
     /**
      * The end of the last turn without a conflict or an outage.
      */

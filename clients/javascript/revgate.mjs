@@ -327,6 +327,7 @@ async function readPages(cluster, path, field, limit, next) {
  * @typedef {object} Turns The updates of one key.
  * @property {Promise<void>} last Resolves at the end of the last turn in the queue.
  * @property {number} calls
+ * @property {number} attemptedAt The start of the last attempt.
  * @property {number} advancedAt The end of the last turn without a conflict or an outage.
  * @property {RevgateError} [failure] The last conflict or outage since then.
  */
@@ -344,17 +345,17 @@ class Updates {
 
   /** @param {string} key @param {(old: Value | undefined) => Value | Promise<Value>} change @param {number} [ttl] */
   async run(key, change, ttl) {
-    const turns = this.#keys.get(key) ?? { last: Promise.resolve(), calls: 0, advancedAt: 0 };
+    const turns = this.#keys.get(key) ?? { last: Promise.resolve(), calls: 0, attemptedAt: 0, advancedAt: 0 };
     this.#keys.set(key, turns);
     turns.calls++;
     try {
-      return await this.#repeat(turns, (endTurn) => this.#attempt(key, change, ttl, endTurn));
+      return await this.#repeat(turns, (endTurn, seen) => this.#attempt(key, change, ttl, endTurn, seen));
     } finally {
       if (--turns.calls === 0) this.#keys.delete(key);
     }
   }
 
-  /** @param {Turns} turns @param {(endTurn: () => void) => Promise<Entry>} attempt */
+  /** @param {Turns} turns @param {(endTurn: () => void, seen?: Partial<Entry>) => Promise<Entry>} attempt */
   async #repeat(turns, attempt) {
     let deadline = now() + this.#cluster.timeoutMs;
     for (let conflicts = 0; ; conflicts++) {
@@ -367,8 +368,11 @@ class Updates {
         endTurn(failure);
         throw new Refused(failure);
       }
+      // A conflict shows the current entry. Without a read, this attempt gets ahead of a client that would win each round.
+      const seen = queuedAt < turns.attemptedAt ? failure?.failed?.[0] : undefined;
+      turns.attemptedAt = now();
       try {
-        return await attempt(endTurn);
+        return await attempt(endTurn, seen);
       } catch (error) {
         const isConflict = isRefused(error, "changed");
         if (error instanceof RevgateError && (isConflict || isTemporary(error))) endTurn(error);
@@ -382,10 +386,10 @@ class Updates {
 
   /**
    * @param {string} key @param {(old: Value | undefined) => Value | Promise<Value>} change @param {number | undefined} ttl
-   * @param {() => void} endTurn @returns {Promise<Entry>}
+   * @param {() => void} endTurn @param {Partial<Entry>} [seen] @returns {Promise<Entry>}
    */
-  async #attempt(key, change, ttl, endTurn) {
-    const old = await this.#cluster.get(key);
+  async #attempt(key, change, ttl, endTurn, seen) {
+    const old = seen?.value === undefined ? await this.#cluster.get(key) : /** @type {Entry} */ (seen);
     const changed = change(old?.value);
     // A `change` that hangs must not stop the other updates. The condition keeps its late write safe.
     const timer = startTimer(endTurn, this.#cluster.timeoutMs);
@@ -630,6 +634,7 @@ class NodeTransport {
     const pool = this.#pool(httpUrl(url));
     /** The interface `Dispatcher` of undici. @type {(options: {headers: object}, handler: any) => void} */
     const dispatch = ({ headers }, handler) => {
+      if (signal.aborted) return handler.onResponseError(null, new Error(SOCKET_FAILED));
       const request = pool.open(path, "GET", [...Object.entries(headers).flat(), "Connection", "Upgrade", "Upgrade", "websocket"]);
       signal.addEventListener("abort", () => request.destroy());
       request.on("error", (/** @type {Error} */ error) => handler.onResponseError(null, error));
@@ -665,6 +670,8 @@ class NodeTransport {
     const http = process.getBuiltinModule(protocol === "https:" ? "node:https" : "node:http");
     // The global agent has `proxyEnv` if the program runs with --use-env-proxy.
     const proxyEnv = http.globalAgent.options?.proxyEnv;
+    // Otherwise, each connection would create its own context.
+    if (protocol === "https:") this.#secureContext ??= secureContextOf({});
     const agent = new http.Agent({ keepAlive: true, timeout: IDLE_MS, secureContext: this.#secureContext, proxyEnv });
     const [base, authority] = [address.pathname.replace(/\/$/, ""), address.host];
     /** An array of headers saves the work of `setHeader`. @type {(path: string, method: string, headers: string[]) => any} */
@@ -1221,6 +1228,7 @@ class Stream {
   /** True if this connection has had a bookmark since its start or its reset. */
   isCurrent = false;
   isEnded = false;
+  usesSocket = false;
   #end = new AbortController();
   /** @type {Limit | undefined} */
   #connection;
@@ -1334,7 +1342,8 @@ class Stream {
     const path = `${this.#selection}&watch=true&progress=1s${this.query()}`;
     const onText = this.#splitter(limit);
     [this.#connection, this.#heardAt] = [limit, now()];
-    if (!socket && !/^wss?:/.test(url)) {
+    this.usesSocket = socket || /^wss?:/.test(url);
+    if (!this.usesSocket) {
       return network.stream(url, path, token, limit, { allowsCookies: !isStrict && !tokens.obtain, onText });
     }
     const webSocket = await network.connect(url, path, token, limit);
@@ -1530,8 +1539,8 @@ class Mirror extends Stream {
     const stallMs = Date.now() - this.#awakeAt;
     this.#awakeAt += stallMs;
     if (stallMs > STALL_MS) [this.#stallEndedAt, this.#charsSinceStall] = [this.#awakeAt, 0];
-    // The connection may have died meanwhile, and its old messages would hide that.
-    if (stallMs > SILENCE_MS / 2) this.#confirm();
+    // After a long stall, old messages could hide a dead connection. A WebSocket hides the backlog of a large message.
+    if (stallMs > (this.usesSocket ? STALL_MS : SILENCE_MS / 2)) this.#confirm();
   }
 
   /** Gets a bookmark that is newer than a stall. A new connection has one as soon as it has caught up. */

@@ -266,10 +266,10 @@ class Replay(BaseHTTPRequestHandler):
             head = b"101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: "
             frames = b"".join(bytes([0x81, len(message)]) + message for message in messages)
             self.wfile.write(b"HTTP/1.1 " + head + accept + b"\r\n\r\n" + frames)
-            # The client closes the socket. Otherwise, it might discard unread messages.
-            self.rfile.read(1)
         else:
             self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\n\r\n" + b"\n".join(messages) + b"\n")
+        # The client ends the connection. Otherwise, its newest state would be a stale one.
+        self.rfile.read(1)
 
 
 def record_reset(store, keys):

@@ -129,24 +129,31 @@ test("one member", async (suite) => {
     assert.equal((await direct.get("a/n")).value, "other");
   });
 
-  await scenario("concurrent updates of one key take turns, and the wait does not count", async (_, proxy) => {
-    const client = new Client(proxy.url, { timeout: 10 });
-    await Promise.all(Array.from({ length: 1000 }, () => client.update("a/n", increment)));
-    assert.deepEqual([(await direct.get("a/n")).value, proxy.count(/^GET/), new Set(proxy.keys).size], ["1000", 1000, 1000]);
+  await scenario("concurrent updates of one key take turns, so none conflicts", async (client, proxy) => {
+    await Promise.all(Array.from({ length: 100 }, () => client.update("a/n", increment)));
+    assert.deepEqual([(await direct.get("a/n")).value, proxy.count(/^GET/), proxy.count(KEYED)], ["100", 100, 100]);
   });
 
-  await scenario("updates of two clients all succeed, long after their timeout", async (_, __, context) => {
-    // Each attempt takes 0.5 s of this clock.
+  await scenario("1,000 updates of two clients all succeed", async () => {
+    const clients = [direct, new Client(url, PATIENT)];
+    await Promise.all(clients.flatMap((client) => Array.from({ length: 500 }, () => client.update("a/n", increment))));
+    assert.equal((await direct.get("a/n")).value, "1000");
+  });
+
+  await scenario("the wait of an update does not count while others succeed", async (client, _, context) => {
     let skippedMs = 0;
     const real = performance.now.bind(performance);
     context.mock.method(performance, "now", () => real() + skippedMs);
     const slowly = (old) => {
-      skippedMs += 500;
+      skippedMs += 20_000;
       return increment(old);
     };
-    const clients = [new Client(url, PATIENT), new Client(url, PATIENT)];
-    await Promise.all(clients.flatMap((client) => Array.from({ length: 200 }, () => client.update("a/n", slowly))));
-    assert.equal((await direct.get("a/n")).value, "400");
+    const conflictOnce = async (old) => {
+      if (old === "10") await direct.add("a/n");
+      return increment(old);
+    };
+    await Promise.all([...Array(10).fill(slowly), conflictOnce].map((change) => client.update("a/n", change)));
+    assert.equal((await direct.get("a/n")).value, "12");
   });
 
   await scenario("an update that throws, hangs or conflicts does not stop the others", async () => {
@@ -162,6 +169,16 @@ test("one member", async (suite) => {
     };
     await Promise.all([client.update("a/n", conflictOnce), client.update("a/n", (old) => order.push("second") && increment(old))]);
     assert.deepEqual([order, (await direct.get("a/n")).value], [["first", "second", "first"], "7"]);
+  });
+
+  await scenario("a waiting update starts from the entry of a conflict, and a repeated one reads again", async (client, proxy) => {
+    const seen = [];
+    const change = async (old) => {
+      if (seen.push(old) === 1) await direct.put("a/n", "5");
+      return increment(old);
+    };
+    await Promise.all([client.update("a/n", change), client.update("a/n", change)]);
+    assert.deepEqual([seen, proxy.count(/^GET/)], [[undefined, "5", "6"], 2]);
   });
 
   await scenario("waiting updates fail together in an outage", async (_, proxy) => {

@@ -53,15 +53,16 @@ test("connections", { concurrency: true }, async (suite) => {
   }
 
   scenario("a lock and a held key outlast dead connections", async ({ client, balancer, key, fillPool }) => {
+    await fillPool();
     const [lock, held] = [await client.lock(`${key}lock`), await client.hold(key, "v")];
     const before = await direct.get(key);
-    await fillPool();
     balancer.forget();
     // Without renewals, both would expire before this key.
     await direct.put(`${key}clock`, "", { ttl: 11 });
     await until(async () => !(await direct.get(`${key}clock`)));
-    assert.deepEqual([lock.signal.aborted, await direct.get(key)], [false, before]);
+    const after = [lock.signal.aborted, await direct.get(key)];
     await Promise.all([lock.release(), held.release()]);
+    assert.deepEqual(after, [false, before]);
   });
 
   scenario("a waiter gets its lock although its connection has died", async ({ client, balancer, key }) => {
