@@ -268,8 +268,9 @@ class Replay(BaseHTTPRequestHandler):
             self.wfile.write(b"HTTP/1.1 " + head + accept + b"\r\n\r\n" + frames)
         else:
             self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\n\r\n" + b"\n".join(messages) + b"\n")
-        # The client ends the connection. Otherwise, its newest state would be a stale one.
-        self.rfile.read(1)
+        # The client ends a watch. Otherwise, its newest state would be a stale one.
+        if "watch" in self.path:
+            self.rfile.read(1)
 
 
 def record_reset(store, keys):
