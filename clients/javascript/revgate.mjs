@@ -198,6 +198,7 @@ export class Client {
   async copy(source, to, options = {}) {
     const { replace, revision, leases, except } = checkOptions(options, "replace", "revision", "leases", "except", "conditions", "idempotencyKey");
     if (revision !== undefined) checkInteger("revision", revision, 1);
+    if (except !== undefined && !Array.isArray(except)) throw new TypeError("except must be an array of names");
     return this.#transfer({ copy: checkName("source", source), to, replace, revision, leases, except }, options);
   }
 
@@ -1068,6 +1069,8 @@ function classify(error, url) {
  */
 class Wait extends Promise {
   isChained = false;
+  /** True if another wait has begun in the same statement, as for `Promise.all`. Each of them wants its own item. */
+  hasCompanion = false;
 
   static {
     // Otherwise, `await` would call `then` too, and `Promise.race` would wrap this promise.
@@ -1110,6 +1113,8 @@ function resolveLazily(resolve, take) {
 class Feed {
   /** @type {{wait: Wait<IteratorResult<T>>, resolve: (result: IteratorResult<T>) => void, reject: (error: unknown) => void}[]} */
   #waiting = [];
+  /** The last wait, until the program yields. @type {Wait<IteratorResult<T>> | undefined} */
+  #newest;
   #isStarted = false;
   #isServing = false;
   #isEnded = false;
@@ -1136,6 +1141,7 @@ class Feed {
       waiter.resolve = resolve;
       waiter.reject = reject;
     });
+    this.#noteCompanions(waiter.wait);
     this.#waiting.push(waiter);
     if (!this.#isStarted) this.#start();
     this.#stream.keepProcess(true);
@@ -1161,6 +1167,13 @@ class Feed {
 
   async [Symbol.asyncDispose]() {
     this.#end();
+  }
+
+  /** @param {Wait<IteratorResult<T>>} wait */
+  #noteCompanions(wait) {
+    if (this.#newest) [this.#newest.hasCompanion, wait.hasCompanion] = [true, true];
+    else queueMicrotask(() => (this.#newest = undefined));
+    this.#newest = wait;
   }
 
   #start() {
@@ -1203,7 +1216,7 @@ class Feed {
     if (this.#isEnded) return resolve({ done: true, value: undefined });
     if (this.#stream.hasNews()) {
       const take = this.#stream.offer();
-      if (!wait.isChained) return resolve({ done: false, value: take() });
+      if (!wait.isChained || wait.hasCompanion) return resolve({ done: false, value: take() });
       resolveLazily(resolve, take);
       return wait;
     }
@@ -1821,8 +1834,10 @@ async function acquire(cluster, name, { holder, ttl, waitMs, signal }) {
       if (waitsInSocket && !socket) continue;
       const lock = await cluster.run(attempt, rules).catch((error) => {
         mayHaveKey ||= error instanceof OutcomeUnknown;
-        isTaken = IS_BROWSER && error.code === "locked" && now() < deadline;
-        if (!isTaken && (!isTemporary(error) || now() >= deadline + cluster.timeoutMs)) throw error;
+        // The wait of one request ends before the deadline if this process was paused.
+        const mustWait = error.code === "locked" && now() < deadline;
+        isTaken = IS_BROWSER && mustWait;
+        if (!mustWait && (!isTemporary(error) || now() >= deadline + cluster.timeoutMs)) throw error;
       }).finally(() => socket?.close());
       if (!lock) continue;
       if (hasWaited || now() - sentAt < (lock.ttl * 1000) / 3) return { ...lock, sentAt };

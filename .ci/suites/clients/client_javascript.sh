@@ -4,7 +4,7 @@
 # UPDATE_TYPES=1 writes revgate.d.mts anew.
 source "$(dirname "$0")/../../lib.sh"
 
-readonly NODE_TESTS=116 BROWSER_TESTS=24 PACKAGE="$PWD/clients/javascript" MODULES="$TOOL_DIR/client_javascript/node_modules"
+readonly NODE_TESTS=117 BROWSER_TESTS=24 PACKAGE="$PWD/clients/javascript" MODULES="$TOOL_DIR/client_javascript/node_modules"
 
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     conda_tool firefox firefox=157 || skip "Firefox is not available here"

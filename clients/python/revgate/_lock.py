@@ -88,6 +88,9 @@ class KeptLock(KeptKey):
             except Refused as error:
                 if error.code == "stopped":
                     raise
+                # The wait of one request ends before that of the call if this process was paused.
+                if error.code == "locked" and time.monotonic() < end:
+                    continue
                 if error.code == "locked" or not is_queued or isinstance(error, WrongPassword):
                     self._needs_removal = False
                     raise

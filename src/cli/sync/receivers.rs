@@ -22,7 +22,7 @@ const OTHER_INTERPRETERS: [&str; 20] = [
     "php", "pwsh", "pypy", "python", "ruby", "tclsh",
 ];
 /// Characters that mark an argument as inline code.
-const CODE_CHARACTERS: &[u8] = b";($|&\n";
+const CODE_CHARACTERS: &[u8] = b";({$|&\n";
 
 /// The way in which a process has the name, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,9 +79,13 @@ fn match_arguments(line: &[Vec<u8>], name: &[u8], is_file: impl Fn(&[u8]) -> boo
         return None;
     }
     let (mut found, mut follows_option) = (Match::Script, false);
-    for argument in arguments {
+    for (previous, argument) in line.iter().zip(arguments) {
         // Shells also have `+o`, and Java reads options from `@FILE`.
         if matches!(argument.first(), Some(b'-' | b'+' | b'@')) {
+            // Such an option has inline code as its value: `--eval=run()`.
+            if argument.starts_with(b"--") && argument.contains(&b'(') {
+                return None;
+            }
             follows_option = argument != b"--" && !argument.starts_with(b"@") && !argument.contains(&b'=');
             continue;
         }
@@ -89,7 +93,9 @@ fn match_arguments(line: &[Vec<u8>], name: &[u8], is_file: impl Fn(&[u8]) -> boo
         if is_name(argument) && (!argument.contains(&b' ') || is_file(argument)) {
             return Some(found);
         }
-        let is_code = argument.iter().any(|byte| CODE_CHARACTERS.contains(byte));
+        let follows_short_option = follows_option && !previous.starts_with(b"--");
+        let has_words = follows_short_option && argument.contains(&b' ') && !is_file(argument);
+        let is_code = has_words || argument.iter().any(|byte| CODE_CHARACTERS.contains(byte));
         let is_path = argument.contains(&b'/') || argument.contains(&b'.');
         let is_other_script = is_path && (is_shell || !follows_option);
         if is_code || is_other_script {
@@ -161,6 +167,9 @@ mod tests {
             "sh -c less_/srv/web.x",
             "sh -c less_$0 web.x",
             "python -c print(1) web.x",
+            "perl -e sleep_99 web.x",
+            "node --eval=run() web.x",
+            "awk BEGIN{getline} web.x",
             "python old-web.x",
         ] {
             assert_eq!(matched(line), None, "{line}");

@@ -99,6 +99,12 @@ test("held keys and locks", { concurrency: true }, async (suite) => {
     await next.release();
   });
 
+  scenario("a wait goes on if the server has ended the wait of one request", async ({ client, proxy, key }) => {
+    proxy.inject(/PUT/, faults.respond(423, "anna"));
+    await (await client.lock(key)).release();
+    assert.equal(proxy.count(/PUT/), 2);
+  });
+
   scenario("a waiter keeps its place, and gets a lock with a full TTL", async ({ client, proxy, key }) => {
     const first = await direct.lock(key, { ttl: 600 });
     const second = client.lock(key, { holder: "second", ttl: 4 });

@@ -136,6 +136,9 @@ test("watches", async (suite) => {
     const [second, third] = [changes.next(), changes.next()];
     assert.deepEqual([(await second).value.value, (await third).value.value], ["2", "3"]);
     assert.equal(await changes.next().then(({ value }) => value.value), "4");
+    const together = Promise.all([changes.next(), changes.next()]);
+    for (const value of "56") await direct.put("a/k", value);
+    assert.deepEqual((await together).map(({ value }) => value.value), ["5", "6"]);
   });
 
   await scenario("ends at once with its signal or with `return`", async ({ watch, proxy }) => {

@@ -161,6 +161,12 @@ def test_a_waiter_keeps_its_place_across_requests(client, proxy):
         assert client.get(second.key).created == place.created and not second.lost.is_set()
 
 
+def test_a_wait_goes_on_if_the_server_has_ended_the_wait_of_one_request(proxy):
+    proxy.faults["PUT /lock"] = [respond(423, b"anna")]
+    Client(proxy.url).lock("job").release()
+    assert proxy.count("PUT /lock") == 2
+
+
 def test_a_waiter_joins_the_queue_again_after_its_place_has_expired(client):
     with ThreadPoolExecutor(1) as threads, client.lock("job", ttl=LONG) as first:
         waiter = threads.submit(client.lock, "job", ttl=LONG)
