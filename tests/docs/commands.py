@@ -17,7 +17,7 @@ from pages import ROOT, SHELLS, blocks, files, inline_code, simple_commands
 
 PROGRAMS = set(
     """age-keygen base64 bash bbolt cargo cat cd cp curl date docker echo etcd etcdctl etcdutl export git go grep head
-    helm java journalctl jq k3s kill kubeadm kubectl mkdir mv node opa openssl otelcol pip pngquant printf pytest
+    helm java journalctl jq k3s kill kubeadm kubectl mkdir mv node npm opa openssl otelcol pip pngquant printf pytest
     python3 revgate rm sleep sort source systemctl terraform uvicorn wait xargs""".split()
 )
 # Flags of other programs that the manual names without their program.

@@ -17,9 +17,9 @@ pip() { "$PYTHON" -m pip --quiet --disable-pip-version-check "$@" --no-index --f
 # True if the examples in the README of the last release run in a new environment that has only SOURCE.
 # runs_released_examples NAME SOURCE
 runs_released_examples() {
-    local python="$WORK/$1/bin/python" example
-    "$PYTHON" -m venv --without-pip "$WORK/$1" && pip --python "$python" install --no-compile "$2" || return 1
-    for example in "$WORK"/example-*.py; do "$python" -I "$example" || return 1; done
+    local interpreter="$WORK/$1/bin/python" example
+    "$PYTHON" -m venv --without-pip "$WORK/$1" && pip --python "$interpreter" install --no-compile "$2" || return 1
+    for example in "$WORK"/example-*.py; do "$interpreter" -I "$example" || return 1; done
 }
 
 start_revgate "$WORK/data"

@@ -26,9 +26,10 @@ prints() {
 }
 entry_prints() { prints "$1" "$2" "$ROOT/benches/run" "${@:3}"; }
 
-# The script of `peers` is the only one that another script starts.
+# Other scripts start the two that this function leaves out.
 entry_names_every_script() {
-    diff <(cd benches && grep -rlE --include='*.py' --include='*.sh' '^(#!|if __name__)' -- * | grep -vx peers/compare.py | sort) \
+    diff <(cd benches && grep -rlE --include='*.py' --include='*.sh' '^(#!|if __name__)' -- * |
+        grep -vx -e peers/compare.py -e features/clients_python.py | sort) \
         <(grep -oP 'Benchmark\("\K[\w/]+\.(py|sh)' benches/run | sort)
 }
 
