@@ -57,7 +57,7 @@ def running(proxy, *command):
 def test_the_registry_survives_failed_requests(proxy):
     registry = [sys.executable, ROOT / "examples/registry.py"]
     proxy.faults.update(grant=[TRUNCATED], kv=[FORBIDDEN] + [REFUSED] * 3, revoke=[REFUSED] * 3)
-    proxy.faults["kv?prefix=services%2Fweb%2F"] = [b""]
+    proxy.faults["kv?prefix=services%2Fweb%2F&limit=10000"] = [b""]
     with running(proxy, *registry, "register", "web", "a:80") as example:
         example.wait_ready(lambda: "registered" in example.log_text())
         assert run(*registry, "list", "web", env=proxy.env).stdout == "a:80\n"
