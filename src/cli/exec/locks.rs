@@ -111,7 +111,7 @@ async fn queues(client: &Client, keys: BTreeSet<Bytes>) -> Result<BTreeMap<Vec<u
     Ok(queues)
 }
 
-/// Reads keys, and returns those that still exist and belong to a lock.
+/// Returns the current entry of each given key that belongs to a lock. Skips deleted keys.
 async fn read_lock_keys(client: &Client, keys: &[Bytes]) -> Result<Vec<KeyValue>, ClientError> {
     let reads = Vec::from_iter(keys.iter().map(|key| RangeRequest { key: key.clone(), ..Default::default() }));
     let (mut responses, mut entries) = (client.read_each(&reads), Vec::new());

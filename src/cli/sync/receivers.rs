@@ -33,8 +33,8 @@ enum Match {
     Program,
 }
 
-/// Returns the processes with a name, and those that run a script with it. Leaves out their wrappers, and their
-/// children, because a server with workers, such as nginx, expects a signal only in their parent.
+/// Returns the processes whose program or script is called `name`. Leaves out wrappers and child processes, because a
+/// server with workers, such as nginx, expects the signal only in its main process.
 pub(super) fn find(name: &OsStr) -> io::Result<Vec<Process>> {
     let mut processes = table::all()?;
     let running = processes.iter().filter(|process| !process.has_ended);

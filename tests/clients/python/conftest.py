@@ -1,6 +1,7 @@
 """Servers for the tests of the Python client."""
 
 import contextlib
+import gc
 from urllib.parse import urlsplit
 
 import pytest
@@ -15,6 +16,12 @@ from servers import Cluster
 def certificate(tmp_path_factory):
     if tls.IS_ON:
         tls.trust_new_certificate(tmp_path_factory.mktemp("tls"))
+
+
+@pytest.fixture(autouse=True)
+def end_earlier_mirrors():
+    """A caught error keeps the variables of its test in a cycle, and with them the thread of a dropped mirror."""
+    gc.collect()
 
 
 @pytest.fixture

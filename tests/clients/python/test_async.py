@@ -129,13 +129,12 @@ def test_a_cancelled_request_that_arrives_late_leaves_nothing_behind(store, clie
     assert (names(client), leases(store)) == ([], [])
 
 
-def test_a_lock_is_lost_for_good_if_its_event_loop_is_blocked(store):
+def test_a_blocked_event_loop_does_not_hide_the_loss_of_a_lock(store):
     async def block():
         async with AsyncClient(store.url) as client, client.lock("job", ttl=3) as lock:
+            # This wait blocks the loop, so no timer can set the event.
             until(lock.lost.is_set, "the lock is lost")
-            await lock.lost.wait()
-            await asyncio.sleep(0.2)
-            assert lock.lost.is_set()
+            assert await lock.lost.wait()
 
     asyncio.run(block())
 

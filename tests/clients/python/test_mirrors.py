@@ -4,6 +4,7 @@ import asyncio
 import gc
 import os
 import threading
+import time
 
 import pytest
 import revgate
@@ -83,8 +84,8 @@ def test_a_program_that_blocks_its_event_loop_gets_the_newest_state(client, stor
         if has_news:
             await asyncio.to_thread(change, client, 1, 1)
         newest = change(client, count, size)
-        # A backlog counts only after 0.2 s.
-        threading.Event().wait(0.3)
+        # The program must block its loop for more than 0.2 s, because a mirror tolerates a shorter backlog.
+        time.sleep(0.3)
         state = await anext(states)
         assert state.stale or state.revision == newest
         while state.stale:
