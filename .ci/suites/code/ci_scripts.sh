@@ -55,6 +55,21 @@ clones_run_their_own_programs() {
     [ "$(for name in first second first; do "$WORK/$name/.ci/cargo" run --quiet; done | xargs)" = "first second first" ]
 }
 
+# Prints whether a new clone with this greeting compiles its release, and what the program prints.
+release_of_clone() {
+    local clone
+    clone=$(mktemp -d -p "$WORK")/revgate
+    cargo new --quiet --vcs none "$clone" && cp -r .ci "$clone" && mkdir "$clone/.cargo" &&
+        echo 'fn main() { println!(include_str!("../greeting")) }' >"$clone/src/main.rs" && printf %s "$1" >"$clone/greeting" &&
+        cargo generate-lockfile --quiet --offline --manifest-path "$clone/Cargo.toml" || return 1
+    bash "$clone/.ci/suites/code/release.sh" 2>&1 | grep -c Compiling || true
+    "$clone/target/release/revgate"
+}
+
+only_other_sources_are_compiled() {
+    [ "$(for greeting in first first second; do release_of_clone "$greeting"; done | xargs)" = "1 first 0 first 1 second" ]
+}
+
 every_suite_has_a_group() {
     diff <(find .ci/suites -type f -name '*.sh' ! -name release.sh ! -name debug.sh -printf '%f\n' | sed 's/\.sh$//' | sort) \
         <(.ci/run --list | sed -nE 's/:long//g; s/^(default|long_\w+): //p' | tr ' ' '\n' | sort -u)
@@ -122,6 +137,7 @@ suite sample 'check a test -e installed; finish'
 suite later 'touch installed; end_of_setup; check a true; finish'
 check "all installations precede all tests" ends_with 0 "3 passed, 0 failed, 0 skipped" sample later
 check "clones that share the cache run their own programs" clones_run_their_own_programs
+check "a clone compiles the release only if its sources differ" only_other_sources_are_compiled
 check "an unknown name fails" ends_with 1 "no suite or group is called typo; \`.ci/run --list\` shows the names" sample typo
 twins=(.ci/suites/{api,code}/later.sh)
 cp "$COPY/${twins[1]}" "$COPY/${twins[0]}"
