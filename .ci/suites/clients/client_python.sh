@@ -2,7 +2,7 @@
 # Installs the Python client outside the checkout in each documented way, and tests it with real members and faults, also over TLS.
 source "$(dirname "$0")/../../lib.sh"
 
-readonly TESTS=172
+readonly TESTS=173
 
 python_environment client --requirement tests/clients/python/requirements.txt && client_wheels ||
     skip "the Python packages are not available here"

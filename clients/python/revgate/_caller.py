@@ -110,7 +110,7 @@ class Caller:
 
     async def _repeat(self, request: Request, retries: Retries, kind: Kind, key: IdempotencyKey | None = None) -> Any:
         endpoints = self.cluster.endpoints
-        unknown, share, silent = None, self.timeout / 3, set()
+        unknown, reason, share, silent = None, None, self.timeout / 3, set()
         while True:
             endpoint, began = endpoints.current, time.monotonic()
             left = min(retries.seconds_left(), key.seconds_left() if key else math.inf)
@@ -132,7 +132,10 @@ class Caller:
                 if not (is_temporary(error) or (unknown and may_pass(error))):
                     raise (unknown or error) from None
                 endpoints.leave(endpoint)
-                if time.monotonic() - began >= 0.9 * share:
+                waited = time.monotonic() - began
+                # A timeout must not hide the error of an earlier attempt, such as an unknown certificate.
+                reason = error if reason is None or waited < 0.9 * limits.setup else reason
+                if waited >= 0.9 * share:
                     silent.add(endpoint)
                     # All members may be slow, as for a login. But a leader that hangs also stalls a write on the
                     # other members, and a longer attempt on that leader would use up the timeout.
@@ -141,7 +144,7 @@ class Caller:
                         share *= 2
                 # After a stop, the next attempt ends before it sends anything.
                 if (unknown and kind == "keyless") or not (await retries.pause(self.stops) or is_stopped(self.stops)):
-                    raise (unknown or error) from None
+                    raise (unknown or reason) from None
 
 
 def _is_conclusive(error: RevgateError, request: Request, kind: Kind) -> bool:

@@ -143,8 +143,8 @@ class MirrorFeed(Feed[State]):
         self._publish(str(error))
 
     async def _catch_up(self) -> None:
-        # The program may have blocked the event loop since the last read.
-        if self._has_news and time.monotonic() > self._last_read + _FRESH_SECONDS:
+        # The program may have blocked the event loop since the last read. Old data may then wait before the news.
+        if time.monotonic() > self._last_read + _FRESH_SECONDS:
             for _ in range(_ROUNDS):
                 await asyncio.sleep(0)
 

@@ -48,14 +48,32 @@ class _UpdateQueue:
     @contextlib.asynccontextmanager
     async def turn(self, timeout: float) -> AsyncIterator[None]:
         """Goes ahead if no update succeeds for `timeout`. The condition of each write keeps that safe."""
-        since, has_mutex = time.monotonic(), False
-        while not has_mutex and (seconds := max(since, self._succeeded) + timeout - time.monotonic()) > 0:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(seconds):
-                    has_mutex = await self._mutex.acquire()
+        has_mutex = await self._acquire(timeout)
         try:
             yield
             self._succeeded = time.monotonic()
         finally:
             if has_mutex:
                 self._mutex.release()
+
+    async def _acquire(self, timeout: float) -> bool:
+        """Waits in one call, because a second one would begin at the end of the queue."""
+        loop, since, has_mutex = asyncio.get_running_loop(), time.monotonic(), False
+        limit = asyncio.timeout(None)
+        timer: asyncio.TimerHandle
+
+        def check_progress() -> None:
+            nonlocal timer
+            if (seconds := max(since, self._succeeded) + timeout - time.monotonic()) > 0:
+                timer = loop.call_later(seconds, check_progress)
+            else:
+                limit.reschedule(loop.time())
+
+        timer = loop.call_later(timeout, check_progress)
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with limit:
+                    has_mutex = await self._mutex.acquire()
+        finally:
+            timer.cancel()
+        return has_mutex

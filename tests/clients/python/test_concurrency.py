@@ -62,10 +62,13 @@ def test_the_wait_of_an_update_for_the_others_is_no_timeout(proxy):
 
     async def update():
         client = AsyncClient(proxy.url, timeout=3)
-        await asyncio.gather(*(client.update("n", slowly) for _ in range(40)))
+        early = asyncio.gather(*(client.update("n", slowly) for _ in range(40)))
+        # This update begins to wait after the others, and before their timeout would end.
+        await asyncio.sleep(1)
+        return await client.update("n", increase), await early
 
-    asyncio.run(update())
-    assert proxy.count(WRITE) == 40
+    assert asyncio.run(update())[0].text == "41", "the waiting updates keep their places"
+    assert proxy.count(WRITE) == 41
 
 
 def test_an_update_that_hangs_does_not_block_the_others_for_ever(store):

@@ -1,6 +1,7 @@
 """The requests that the client repeats, and the outcomes that it reports."""
 
 import signal
+import socket
 from concurrent.futures import ThreadPoolExecutor
 
 from faults import UNKNOWN, WRITE, Proxy, hang, is_leader, problem, refused, respond
@@ -37,6 +38,16 @@ def test_a_write_that_was_not_applied_is_repeated(stack, proxy):
     proxy.faults[WRITE] = [problem(507, "no_space")]
     with refused("no_space"):
         Client(proxy.url).add("n")
+
+
+def test_a_timeout_does_not_hide_why_an_earlier_connection_failed():
+    with socket.create_server((HOST, 0)) as listener, ThreadPoolExecutor() as pool:
+        call = pool.submit(Client(f"https://{HOST}:{listener.getsockname()[1]}", timeout=6).get, "a")
+        # Nothing responds to the later connections.
+        with listener.accept()[0] as first, refused("unreachable") as caught:
+            first.sendall(b"HTTP/1.1 400 Not TLS\r\n\r\n")
+            call.result()
+    assert "[SSL" in str(caught.value)
 
 
 def test_a_write_avoids_a_connection_that_was_closed(relay):
