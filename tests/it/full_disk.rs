@@ -93,16 +93,23 @@ impl Member {
 
     /// Checks the health endpoints and metrics of a member on a full disk, and that it still serves reads.
     fn expect_full(&mut self, file: &str) {
-        let ready = self.client.get("/readyz").unwrap();
+        let [ready, health, metrics] = wait_until("a disk that stays full", FILLED_MAX, || {
+            let reports = ["/readyz", "/health", "/metrics"].map(|path| self.client.get(path).unwrap());
+            if self.client.get("/readyz").unwrap().status == 503 {
+                return Some(reports);
+            }
+            // The member has reclaimed pages in the meantime, so its reports describe different states.
+            self.put_until_refused(file);
+            None
+        });
         assert_eq!(ready.status, 503);
         assert!(ready.text().contains("[-]disk_space failed: "), "{}", ready.text());
         for path in ["/livez", "/readyz?exclude=disk_space", "/health?exclude=NOSPACE", "/health?serializable=true"] {
             assert_eq!(self.client.get(path).unwrap().status, 200, "{path}");
         }
-        assert!(self.client.get("/health").unwrap().text().contains("DISK FULL"));
-        let metrics = self.client.get("/metrics").unwrap().text();
+        assert!(health.text().contains("DISK FULL"));
         let gauge = format!(r#"revgate_disk_full{{file="{file}"}} 1"#);
-        assert!(metrics.contains(&gauge), "no {gauge}");
+        assert!(metrics.text().contains(&gauge), "no {gauge}");
         self.expect_acknowledged();
     }
 

@@ -12,7 +12,7 @@ import subprocess
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from urllib.parse import urlsplit
+from urllib.parse import parse_qs, urlsplit
 
 from followers import Sync, Watch
 from gateway import Gateway
@@ -260,7 +260,9 @@ class Replay(BaseHTTPRequestHandler):
     """Responds to each watch with the lines in `server.lines`, as a stream or over a WebSocket."""
 
     def do_GET(self):
-        messages = [json.dumps(line).encode() for line in self.server.lines]
+        # A consumer resumes after a stall, and a member then sends only a bookmark. More lines could stall it again.
+        is_resumed = "since_time" in parse_qs(urlsplit(self.path).query)
+        messages = [json.dumps(line).encode() for line in self.server.lines[-1 if is_resumed else 0 :]]
         if key := self.headers["Sec-WebSocket-Key"]:
             accept = base64.b64encode(hashlib.sha1(key.encode() + WEBSOCKET_GUID).digest())
             head = b"101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: "
@@ -278,13 +280,14 @@ def record_reset(store, keys):
     # The folder exceeds the buffers of a connection, so the server reads its end only after the compaction.
     for first in range(0, len(keys), 100):
         call(f"{store.url}/kv", "POST", {"do": [{"put": key, "value": "x" * 10_000} for key in keys[first:][:100]]})
-    watch = lines(send(f"{store.url}/kv?prefix=/app/&watch&initial&progress=1s"))
+    watch = lines(send(f"{store.url}/kv?prefix=/app/&watch&initial&since_time=&progress=1s"))
     found = [next(watch)]
     cli(store.url, f"compact {call(f'{store.url}/kv', 'POST', {'do': [{'delete': keys[0]}]})['revision']}")
     while found[-1]["type"] != "progress":
         found.append(next(watch))
     # Without values, each line fits into a frame with a length of one byte.
-    return [{name: line[name] for name in ("type", "key", "revision", "more") if name in line} for line in found]
+    names = "type", "key", "revision", "time", "more"
+    return [{name: line[name] for name in names if name in line} for line in found]
 
 
 def test_a_reset_discards_the_first_part_of_the_initial_state(start):

@@ -42,6 +42,8 @@ pub(super) struct MemberOptions {
     pub(super) tls: Option<Tls>,
     pub(super) tracing: Option<Tracing>,
     pub(super) request_bytes_max: usize,
+    /// The time limit of a request grows with it.
+    pub(super) election_timeout: Duration,
 }
 
 impl Default for MemberOptions {
@@ -52,6 +54,7 @@ impl Default for MemberOptions {
             tls: None,
             tracing: None,
             request_bytes_max: REQUEST_BYTES_MAX,
+            election_timeout: fixture::config(0).election_timeout,
         }
     }
 }
@@ -113,9 +116,9 @@ impl Member {
     }
 
     pub(super) async fn with(options: MemberOptions) -> Member {
-        let MemberOptions { connections_max, transport, tls, tracing, request_bytes_max } = options;
+        let MemberOptions { connections_max, transport, tls, tracing, request_bytes_max, election_timeout } = options;
         let dir = tempfile::tempdir().unwrap();
-        let config = Settings { request_bytes_max, ..config(dir.path()) };
+        let config = Settings { request_bytes_max, election_timeout, ..config(dir.path()) };
         let metrics = Metrics::new();
         let disk = Arc::new(RealDisk);
         let clock = Arc::new(SystemClock::new());

@@ -1,5 +1,7 @@
 //! Tests of requests that share an HTTP/2 connection.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http_body_util::{BodyExt as _, Full};
@@ -12,7 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
 use tokio::{net::TcpStream, task::JoinHandle};
 
-use super::harness::Member;
+use super::harness::{Member, MemberOptions};
 use crate::{base::proto::etcdserverpb::PutRequest, store::disk::sim::Call};
 
 pub(super) type Sender = SendRequest<Full<Bytes>>;
@@ -114,7 +116,8 @@ async fn an_upload_that_is_reset_changes_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_requests_do_not_block_their_connection() {
     const PUTS: i64 = 1_000;
-    let member = Member::start().await;
+    // The puts must outlast the hold, however slow the machine is.
+    let member = Member::with(MemberOptions { election_timeout: Duration::from_secs(50), ..Default::default() }).await;
     // Otherwise, the puts would wait for the rise of the feature level, and not in the log.
     assert_eq!(member.status_of("/upgrade/finish", "").await, 200);
     let (sender, _connection) = connect(&member).await;
