@@ -14,7 +14,7 @@ use std::{
     net::SocketAddr,
     sync::Arc,
     task::{Context, Poll, Waker, ready},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -287,9 +287,9 @@ impl WatchSession {
         if self.waiting.is_empty() { self.stream.peek() } else { (0, true) }
     }
 
-    /// Returns true if the last live events of a watch did not fit into the queue of the stream.
-    pub(crate) fn has_fallen_behind(&self, watch_id: i64) -> bool {
-        self.stream.has_fallen_behind(watch_id)
+    /// Returns the time of the last live events of a watch, if it has to read them from history.
+    pub(crate) fn fell_behind_at(&self, watch_id: i64) -> Option<Instant> {
+        self.stream.fell_behind_at(watch_id)
     }
 
     /// Polls for the next response. Returns `None` when the member shuts down, or when it has ended the stream for the

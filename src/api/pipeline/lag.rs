@@ -28,9 +28,11 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    /// Begins with an event of this age. The time until now counts for the client, because its cause is unknown.
-    pub(super) fn new(age: Duration, now: Instant, sample: Sample) -> Lag {
-        let balance_secs = (-age.saturating_sub(EVENT_AGE_MAX).as_secs_f32()).max(BALANCE_SECS_MIN);
+    /// Begins with an event of this age. The time until now counts for the member if the connection was waiting for the
+    /// event. Otherwise it counts for the client, because its cause is unknown.
+    pub(super) fn new(age: Duration, was_awaited: bool, now: Instant, sample: Sample) -> Lag {
+        let late_secs = age.saturating_sub(EVENT_AGE_MAX).as_secs_f32();
+        let balance_secs = if was_awaited { late_secs } else { -late_secs }.clamp(BALANCE_SECS_MIN, BALANCE_SECS_MAX);
         Lag { balance_secs, taken: (now, sample), asked: None }
     }
 
@@ -93,7 +95,7 @@ mod tests {
     impl Stream {
         fn new(age_ms: u64) -> Stream {
             let start = Instant::now();
-            let lag = Lag::new(Duration::from_millis(age_ms), start, Sample { idle_count: 0, since: start });
+            let lag = Lag::new(Duration::from_millis(age_ms), false, start, Sample { idle_count: 0, since: start });
             Stream { lag, start, now: start, idle_count: 0 }
         }
 
@@ -120,6 +122,14 @@ mod tests {
         for (waits, is_live) in [([0, 2, 0], true), ([20, 80, 0], true), ([1, 0, 10], true), ([1, 0, 10], false)] {
             assert!(Stream::new(101).blamed(waits, is_live) >= 70, "{waits:?}");
         }
+    }
+
+    #[test]
+    fn the_member_is_the_reason_at_once_if_the_connection_was_waiting_for_the_event() {
+        let now = Instant::now();
+        let first =
+            |was_awaited| Lag::new(Duration::from_secs(1), was_awaited, now, Sample { idle_count: 0, since: now });
+        assert!(first(true).is_due_to_member() && first(false).is_client_slow());
     }
 
     #[test]

@@ -87,6 +87,7 @@ impl Watcher {
             encoder,
             has_requests: true,
             must_yield: false,
+            was_awaited: false,
             uncounted_bytes_max,
             memory: None,
             lag: None,
@@ -103,6 +104,8 @@ pub(crate) struct Watch<E> {
     has_requests: bool,
     /// True after a delivery of history. More is always ready, and would delay the live watches of the thread.
     must_yield: bool,
+    /// True if the connection had to wait for the delivery that is encoded next.
+    was_awaited: bool,
     uncounted_bytes_max: usize,
     /// Memory for the next delivery, and the size of that delivery in bytes.
     memory: Option<(Grant, usize)>,
@@ -122,17 +125,23 @@ impl<E: WatchEncoder> Watch<E> {
         }
         let connection = Arc::clone(&self.connection);
         loop {
+            let mut has_waited = false;
             let takes_requests = self.has_requests && self.session.takes_requests();
             let is_finishing = self.session.is_finishing();
             // A delivery stays in the queue of the session until its memory is reserved.
             let delivery = poll_fn(|context| match self.unreserved_bytes() {
                 Some(bytes) => Poll::Ready(Err(bytes)),
-                None => self.session.poll_delivery(context).map(Ok),
+                None => {
+                    let polled = self.session.poll_delivery(context);
+                    has_waited |= polled.is_pending();
+                    polled.map(Ok)
+                }
             });
             tokio::select! {
                 delivery = delivery => match delivery {
                     Ok(delivery) => {
                         connection.check_served()?;
+                        self.was_awaited = has_waited;
                         return delivery.ok_or_else(|| self.failure());
                     }
                     // Boxed, because every idle watch holds this future.
@@ -206,6 +215,7 @@ impl<E: WatchEncoder> Watch<E> {
             }
             _ => {}
         }
+        self.was_awaited = false;
         let text = self.encoder.encode(&self.session, delivery)?;
         let bytes = text.remaining();
         Ok(match self.memory.take() {
@@ -229,24 +239,28 @@ impl<E: WatchEncoder> Watch<E> {
         if age <= EVENT_AGE_MAX && self.lag.as_ref().is_none_or(|lag| lag.is_settled()) {
             self.lag = None;
         } else if self.update_lag(Some(applied_at), age, now) && age > EVENT_AGE_MAX {
-            self.connection.api().services.core.write_pacer.report_late(bytes);
+            self.connection.api().services.core.write_pacer.report_late(age, bytes);
         }
     }
 
     /// Reports history as late only if the member has made a live watch fall behind.
     fn note_history(&mut self, watch_id: i64, bytes: usize) {
         self.must_yield = true;
-        let may_be_late =
-            self.session.has_fallen_behind(watch_id) && !self.lag.as_ref().is_some_and(|lag| lag.is_client_slow());
-        let is_late = may_be_late && self.update_lag(None, Duration::ZERO, Instant::now());
+        let is_client_slow = self.lag.as_ref().is_some_and(|lag| lag.is_client_slow());
+        let late_since = self.session.fell_behind_at(watch_id);
+        let late_since =
+            late_since.filter(|_| !is_client_slow && self.update_lag(None, Duration::ZERO, Instant::now()));
         let pacer = &self.connection.api().services.core.write_pacer;
-        if is_late { pacer.report_late(bytes) } else { pacer.report_resumed(bytes) }
+        match late_since {
+            Some(since) => pacer.report_late(since.elapsed(), bytes),
+            None => pacer.report_resumed(bytes),
+        }
     }
 
     /// Records a delivery. Returns true if the stream has mostly waited for the member.
     fn update_lag(&mut self, applied_at: Option<Instant>, age: Duration, now: Instant) -> bool {
         let sample = self.connection.responsiveness().sample(now);
-        let lag = self.lag.get_or_insert_with(|| Box::new(Lag::new(age, now, sample)));
+        let lag = self.lag.get_or_insert_with(|| Box::new(Lag::new(age, self.was_awaited, now, sample)));
         lag.take(applied_at, now, sample);
         lag.is_due_to_member()
     }

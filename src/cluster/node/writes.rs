@@ -113,8 +113,7 @@ impl Core {
             Box::pin(self.reach_min_level()).await?;
         }
         let _paced = if self.write_pacer.is_pacing() && self.stores_values(&request) {
-            let copied_bytes = usize::try_from(request.copy_allowance().put_bytes()).unwrap_or(0);
-            Box::pin(self.write_pacer.wait(request.encoded_len() + copied_bytes)).await
+            Box::pin(self.write_pacer.wait(self.request_timeout)).await?
         } else {
             None
         };

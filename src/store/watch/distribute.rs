@@ -79,6 +79,7 @@ impl Engine {
             let watcher = &mut self.watchers[slot];
             if watcher.phase == Phase::Synced && watcher.next <= revision {
                 watcher.next = watcher.next.max(first);
+                watcher.stream.queue.lock().mark_fallen_behind(watcher.key);
                 self.set_waiting(slot);
             }
         }

@@ -53,8 +53,8 @@ pub(super) struct Queue {
     borrowed_bytes_max: usize,
     /// Time of the first live events that were queued since the client took a delivery.
     unread_since: Option<Instant>,
-    /// Ids of the watches whose last live events did not fit.
-    pub(super) fallen_behind: HashSet<i64>,
+    /// Watches whose last live events did not fit or were dropped, by id, and the time of those events.
+    pub(super) fallen_behind: HashMap<i64, Instant>,
     pending_events: IntGauge,
     buffered_bytes: IntGauge,
     /// Highest header revision so far. Header revisions of a stream never decrease.
@@ -96,7 +96,7 @@ impl StreamQueue {
             bytes_max,
             borrowed_bytes_max,
             unread_since: None,
-            fallen_behind: HashSet::new(),
+            fallen_behind: HashMap::new(),
             pending_events: metrics.pending_events_total.clone(),
             buffered_bytes: metrics.watch_buffered_bytes.clone(),
             header: 0,
@@ -136,7 +136,7 @@ impl Queue {
         let bytes_max = self.bytes_max_for(events, applied_at);
         let fits = self.fits(events.bytes, bytes_max);
         match applied_at {
-            Some(_) if !fits => _ = self.fallen_behind.insert(key.id),
+            Some(at) if !fits => _ = self.fallen_behind.insert(key.id, at),
             // A removal would hash the id even if the set is empty.
             Some(_) if !self.fallen_behind.is_empty() => _ = self.fallen_behind.remove(&key.id),
             _ => {}
@@ -161,6 +161,13 @@ impl Queue {
             wakes.extend(self.push(delivery, bytes));
         }
         true
+    }
+
+    /// Records that the hub has dropped live events that a watch may need.
+    pub(super) fn mark_fallen_behind(&mut self, key: WatchKey) {
+        if self.watches.get(&key.id).is_some_and(|watch| watch.serial == key.serial) {
+            self.fallen_behind.insert(key.id, Instant::now());
+        }
     }
 
     /// Returns the size up to which the queue takes events. History can wait in the store, so only live events borrow.

@@ -3,6 +3,7 @@
 use std::{
     sync::Arc,
     task::{Context, Poll, Waker},
+    time::Instant,
 };
 
 use super::{
@@ -164,9 +165,9 @@ impl WatchStream {
         queue.deliveries.front().map_or((0, true), |(delivery, bytes)| (*bytes, is_live(delivery)))
     }
 
-    /// Returns true if the last live events of a watch did not fit into the queue.
-    pub(crate) fn has_fallen_behind(&self, watch_id: i64) -> bool {
-        self.stream.queue.lock().fallen_behind.contains(&watch_id)
+    /// Returns the time of the last live events of a watch, if it has to read them from history.
+    pub(crate) fn fell_behind_at(&self, watch_id: i64) -> Option<Instant> {
+        self.stream.queue.lock().fallen_behind.get(&watch_id).copied()
     }
 
     /// Returns the next delivery, or `None` if the stream has ended. Only one task may poll a stream.

@@ -218,10 +218,33 @@ fn burst_of(rig: &mut Rig, count: usize, value_bytes: usize, applied_at: Instant
 #[test]
 fn a_stream_borrows_for_a_burst_up_to_its_limit() {
     let (mut rig, stream) = borrowing();
-    assert_eq!((burst(&mut rig, 100, Instant::now()), stream.has_fallen_behind(0)), (100, false));
-    assert_eq!((burst(&mut rig, 50, Instant::now()), stream.has_fallen_behind(0)), (100, true));
+    assert_eq!((burst(&mut rig, 100, Instant::now()), stream.fell_behind_at(0).is_some()), (100, false));
+    assert_eq!((burst(&mut rig, 50, Instant::now()), stream.fell_behind_at(0).is_some()), (100, true));
     assert_eq!(read_on(&mut rig, &stream), Vec::from_iter(2..152));
-    assert_eq!((burst(&mut rig, 1, Instant::now()), stream.has_fallen_behind(0)), (1, false));
+    assert_eq!((burst(&mut rig, 1, Instant::now()), stream.fell_behind_at(0).is_some()), (1, false));
+}
+
+#[test]
+fn a_watch_is_behind_from_the_first_event_that_did_not_fit() {
+    let ((mut rig, stream), first) = (borrowing(), Instant::now());
+    let [overflow, later] = [1, 2].map(|millis| first + std::time::Duration::from_millis(millis));
+    burst(&mut rig, 100, first);
+    burst(&mut rig, 1, overflow);
+    burst(&mut rig, 1, later);
+    assert_eq!(stream.fell_behind_at(0), Some(overflow));
+}
+
+#[test]
+fn a_watch_has_fallen_behind_if_the_inbox_dropped_its_changes() {
+    let mut rig = Rig::with(options(), 1_000);
+    let stream = rig.open();
+    stream.create(spec(everything(), 0)).unwrap();
+    rig.settle();
+    (0..20).for_each(|_| rig.put("a", "x"));
+    assert_eq!(read_on(&mut rig, &stream), Vec::from_iter(2..22));
+    assert!(stream.fell_behind_at(0).is_some());
+    burst(&mut rig, 1, Instant::now());
+    assert!(stream.fell_behind_at(0).is_none());
 }
 
 #[test]
@@ -236,11 +259,11 @@ fn a_watch_stays_behind_while_another_one_of_its_stream_gets_live_events() {
 
     let changes = rig.world.commit(&[("b", Some("1"))]).unwrap();
     rig.engine.distribute(vec![changes], Some(Instant::now()));
-    assert_eq!([busy, quiet].map(|id| stream.has_fallen_behind(id)), [true, false]);
+    assert_eq!([busy, quiet].map(|id| stream.fell_behind_at(id).is_some()), [true, false]);
 
     // The client can use the id again, for a watch that resumes.
     assert!(stream.cancel(busy));
-    assert!(!stream.has_fallen_behind(busy));
+    assert!(stream.fell_behind_at(busy).is_none());
 }
 
 #[test]
@@ -254,7 +277,7 @@ fn a_long_queue_borrows_only_for_large_events() {
         stream.create(spec(everything(), 0)).unwrap();
         assert!(read_on(&mut rig, &stream).is_empty());
         assert_eq!(burst_of(&mut rig, 2_000, value_bytes, Instant::now()), queued);
-        assert_eq!(stream.has_fallen_behind(0), has_fallen_behind);
+        assert_eq!(stream.fell_behind_at(0).is_some(), has_fallen_behind);
         assert_eq!(read_on(&mut rig, &stream), Vec::from_iter(2..2_002));
     }
 }
@@ -280,7 +303,7 @@ fn a_stream_borrows_nothing_for_history_or_while_other_events_take_the_memory() 
     let resumed = rig.open();
     resumed.create(spec(everything(), 2)).unwrap();
     rig.settle();
-    assert!((1..=10).contains(&rig.metrics.pending_events_total.get()) && !resumed.has_fallen_behind(0));
+    assert!((1..=10).contains(&rig.metrics.pending_events_total.get()) && resumed.fell_behind_at(0).is_none());
 }
 
 #[test]
