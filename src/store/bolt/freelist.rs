@@ -79,6 +79,11 @@ impl Freelist {
         self.counts
     }
 
+    /// Returns the length of the longest free run, in pages.
+    pub(super) fn longest_run(&self) -> u64 {
+        self.by_length.last().map_or(0, |&(count, _)| count)
+    }
+
     /// Allocates `count` adjacent pages. Returns the first one.
     ///
     /// A single page is taken from the lowest free run. For several pages, each length class has at most one candidate:

@@ -15,7 +15,7 @@ use std::{
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
-use super::cache_misses::CacheMisses;
+use super::{cache_misses::CacheMisses, leaf_length::LeafLength};
 
 /// Maximum number of the system's pages that [`Map::is_resident`] checks.
 const CHECKED_PAGES_MAX: usize = 64;
@@ -26,6 +26,7 @@ pub(super) struct Map {
     /// Length of the readable part, from the start of the file. Never exceeds the length of `raw`.
     readable_bytes: AtomicU64,
     pub(super) cache_misses: CacheMisses,
+    pub(super) leaf_length: LeafLength,
 }
 
 impl Map {
@@ -34,7 +35,8 @@ impl Map {
         let too_large = || io::Error::new(io::ErrorKind::InvalidInput, "larger than the address space");
         let len = usize::try_from(reserve_bytes.max(readable_bytes)).map_err(|_| too_large())?;
         let raw = MmapOptions::new().len(len).no_reserve_swap().map_raw_read_only(&file)?;
-        Ok(Map { raw, readable_bytes: AtomicU64::new(readable_bytes), cache_misses: CacheMisses::new() })
+        let readable_bytes = AtomicU64::new(readable_bytes);
+        Ok(Map { raw, readable_bytes, cache_misses: CacheMisses::new(), leaf_length: LeafLength::new() })
     }
 
     /// Extends the readable part after the file has grown. The first `bytes` bytes must be allocated and durable.

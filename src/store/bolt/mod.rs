@@ -19,6 +19,7 @@ mod free_space;
 mod freelist;
 mod grow;
 mod inspect;
+mod leaf_length;
 mod leaves;
 mod map;
 mod meta;
@@ -31,6 +32,7 @@ mod residency;
 mod scrub;
 mod snapshot;
 mod spill;
+mod split;
 #[cfg(test)]
 mod tests;
 mod walk;

@@ -115,6 +115,14 @@ impl<'db> Child<'db> {
             Child::Page(_) => unreachable!("was loaded above"),
         }
     }
+
+    /// See [`Node::loaded_bytes`].
+    pub(super) fn loaded_bytes(&self) -> usize {
+        match self {
+            Child::Node(node) => node.loaded_bytes(),
+            Child::Page(_) => 0,
+        }
+    }
 }
 
 impl<'db> Node<'db> {
@@ -145,11 +153,18 @@ impl<'db> Node<'db> {
 
     /// Returns the size of the node in bytes, if it is written as one page.
     pub(super) fn page_bytes(&self) -> usize {
-        HEADER_BYTES
-            + match &self.body {
-                Body::Leaf(entries) => entries.iter().map(LeafEntry::page_bytes).sum::<usize>(),
-                Body::Branch(entries) => entries.iter().map(BranchEntry::page_bytes).sum(),
-            }
+        match &self.body {
+            Body::Leaf(entries) => leaf_bytes(entries),
+            Body::Branch(entries) => HEADER_BYTES + entries.iter().map(BranchEntry::page_bytes).sum::<usize>(),
+        }
+    }
+
+    /// Returns the size of the leaves that are loaded below the node, in bytes. A commit writes all of them.
+    pub(super) fn loaded_bytes(&self) -> usize {
+        match &self.body {
+            Body::Leaf(entries) => leaf_bytes(entries),
+            Body::Branch(entries) => entries.iter().map(|entry| entry.child.loaded_bytes()).sum(),
+        }
     }
 
     /// Inserts or replaces an entry. Loads the nodes on the path to it.
@@ -255,6 +270,11 @@ impl<'db> Node<'db> {
         }
         Ok(())
     }
+}
+
+/// Returns the size of a leaf with these entries, in bytes.
+pub(super) fn leaf_bytes(entries: &[LeafEntry<'_>]) -> usize {
+    HEADER_BYTES + entries.iter().map(LeafEntry::page_bytes).sum::<usize>()
 }
 
 fn search_leaf(entries: &[LeafEntry<'_>], key: &[u8]) -> Result<usize, usize> {

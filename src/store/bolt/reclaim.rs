@@ -38,7 +38,7 @@ pub(crate) struct ReclaimLimits {
     pub(crate) kept_free_percent: u64,
     /// Fraction of a page that merged leaves fill, from 0.1 to 1.0.
     pub(crate) fill: f64,
-    /// Maximum number of leaves that are merged to save one leaf. With a smaller value less is written, but more leaves
+    /// Maximum number of pages that are merged to save one page. With a smaller value less is written, but more leaves
     /// stay sparse.
     pub(crate) merged_per_saved_max: usize,
     /// Maximum number of pages that one step moves, not counting the branches above them. At least one page is moved,

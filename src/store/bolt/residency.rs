@@ -6,9 +6,6 @@
 
 use super::page::{Pages, overflow_of};
 
-/// Size that is requested for a page whose length is still unknown, in bytes. It holds a leaf with values of 4 KB.
-const GUESSED_BYTES: u64 = 12 << 10;
-
 impl Pages<'_> {
     /// Returns true if reading a page and its overflow pages would not wait for the disk.
     pub(super) fn is_cached(&self, id: u64) -> bool {
@@ -22,6 +19,9 @@ impl Pages<'_> {
         if self.is_missing(rest, count) {
             self.map.will_need(self.bytes_of(rest), self.bytes_of(count));
         }
+        if self.page(id).is_ok_and(|page| page.is_leaf) {
+            self.map.leaf_length.record(count as usize + 1);
+        }
     }
 
     /// Like [`request`](Self::request), for pages that the disk should read in parallel.
@@ -33,7 +33,7 @@ impl Pages<'_> {
     /// Starts to read a page if its header is missing.
     fn request_start(&self, id: u64) {
         if self.is_missing(id, 1) {
-            self.map.will_need(self.bytes_of(id), GUESSED_BYTES);
+            self.map.will_need(self.bytes_of(id), self.bytes_of(self.map.leaf_length.guessed_pages() as u64));
         }
     }
 

@@ -10,19 +10,16 @@ use std::{mem, ops::Range};
 use super::{
     error::BoltError,
     freelist::{Freelist, Reserved},
-    node::{Body, BranchEntry, Child, LeafEntry, Node, encode_branch, encode_leaf},
+    leaf_length::PACKED_PAGES_MAX,
+    node::{Body, BranchEntry, Child, LeafEntry, Node, encode_branch, encode_leaf, leaf_bytes},
     page::{self, ELEMENT_BYTES, ELEMENTS_MAX, HEADER_BYTES, Pages, Run},
+    split::{self, pages_of, split},
 };
 
 /// A node smaller than the page size divided by this number is merged with a neighbour.
 const MERGE_DIVISOR: usize = 4;
 /// A bucket larger than the page size divided by this number is not stored inline.
 const INLINE_DIVISOR: usize = 4;
-/// Minimum number of elements in a page after a split, so that every branch has at least two children.
-const SPLIT_ELEMENTS_MIN: usize = 2;
-/// A page with several elements is always split if it is larger than this number of bytes, because element offsets have
-/// 32 bits.
-const SPLIT_BYTES_MAX: usize = 1 << 30;
 /// An element of more than this number of pages has a leaf of its own, which changes of other elements never copy. A
 /// delete on a full disk therefore needs no long run of free pages.
 const LARGE_ELEMENT_PAGES: usize = 16;
@@ -52,6 +49,8 @@ pub(super) struct Spill<'s, 'db> {
     freelist: &'s mut Freelist,
     /// First page number after the used part of the file, including the pages that this commit appends.
     pub(super) high_water: u64,
+    /// Length of the file before this commit, in pages.
+    file_pages: u64,
     /// Pages of the previous commit that this commit no longer uses.
     pub(super) freed: Vec<Run>,
     /// Runs that this commit has allocated from the freelist.
@@ -66,12 +65,18 @@ pub(super) struct Spill<'s, 'db> {
 impl<'s, 'db> Spill<'s, 'db> {
     /// Creates a `Spill`. The runs in `reserved` must already be removed from the freelist. They are used first, for
     /// pages of the same length.
-    pub(super) fn new(pages: Pages<'db>, freelist: &'s mut Freelist, reserved: Reserved) -> Spill<'s, 'db> {
+    pub(super) fn new(
+        pages: Pages<'db>,
+        file_bytes: u64,
+        freelist: &'s mut Freelist,
+        reserved: Reserved,
+    ) -> Spill<'s, 'db> {
         Spill {
             pages,
             page_bytes: pages.page_bytes as usize,
             freelist,
             high_water: pages.high_water,
+            file_pages: file_bytes / u64::from(pages.page_bytes),
             freed: Vec::new(),
             allocated: Vec::new(),
             reserved,
@@ -146,7 +151,7 @@ impl<'s, 'db> Spill<'s, 'db> {
         let mut index = 0;
         while index < entries.len() && entries.len() > 1 {
             let neighbour = &entries[index.checked_sub(1).unwrap_or(1)].child;
-            let is_sparse = self.is_too_small(&entries[index].child) || self.fits_in_previous(entries, index);
+            let is_sparse = self.is_too_small(&entries[index].child) || self.joins_previous(entries, index);
             if is_sparse && !self.has_large_element(neighbour)? {
                 // Merge the child into its left neighbour. The first child has none, so merge its right neighbour into
                 // it. Then check the merged child again.
@@ -190,13 +195,18 @@ impl<'s, 'db> Spill<'s, 'db> {
         node.unbalanced && (node.len() < elements_min || node.page_bytes() < self.page_bytes / MERGE_DIVISOR)
     }
 
-    /// Returns true if a leaf that has lost elements fits in one page together with the previous leaf. The two leaves
-    /// are then merged, because half-empty pages would never be filled again in a bucket where keys are only appended.
-    fn fits_in_previous(&self, entries: &[BranchEntry<'db>], index: usize) -> bool {
+    /// Returns true if a leaf that has lost elements is merged with the previous leaf, which is written anyway: if both
+    /// fit in one page, or are packed. Half-empty pages would never be filled again where keys are only appended.
+    fn joins_previous(&self, entries: &[BranchEntry<'db>], index: usize) -> bool {
         let [.., left, right] = &entries[..=index] else { return false };
         let (Child::Node(left), Child::Node(right)) = (&left.child, &right.child) else { return false };
-        let are_leaves = matches!((&left.body, &right.body), (Body::Leaf(_), Body::Leaf(_)));
-        are_leaves && right.unbalanced && left.page_bytes() + right.page_bytes() <= self.page_bytes + HEADER_BYTES
+        let (Body::Leaf(left_entries), Body::Leaf(right_entries)) = (&left.body, &right.body) else { return false };
+        let are_packed = || self.is_packed(right_entries) && self.is_packed(left_entries);
+        right.unbalanced && (are_packed() || left.page_bytes() + right.page_bytes() <= self.page_bytes + HEADER_BYTES)
+    }
+
+    fn is_packed(&self, entries: &[LeafEntry<'db>]) -> bool {
+        split::is_packed(entries.iter().map(LeafEntry::page_bytes), self.page_bytes)
     }
 
     /// Returns an error if this commit frees a page that is already free, or that was free before this commit allocated
@@ -262,10 +272,13 @@ impl<'s, 'db> Spill<'s, 'db> {
     /// its own. The caller must then add the entries to [`Spill::entries`].
     fn spill_leaves(&mut self, entries: &[LeafEntry<'db>], mut old: Option<Run>, fill: f64) -> Vec<BranchEntry<'db>> {
         let is_large = |entry: &LeafEntry<'_>| self.is_large(entry.page_bytes());
-        // A defragmentation reserves runs for the leaves that it moves, so these must keep their length.
-        if !self.reserved.is_empty() || !entries.iter().any(is_large) {
+        if self.stays_whole(entries, old) {
             self.freed.extend(old);
-            return self.spill_leaf(entries, 0, fill);
+            return vec![self.spill_leaf(entries, 0)];
+        }
+        if !entries.iter().any(is_large) {
+            self.freed.extend(old);
+            return self.split_leaf(entries, 0, fill);
         }
         let (mut parents, mut start) = (Vec::new(), 0);
         for part in Vec::from_iter(entries.chunk_by(|left, right| !is_large(left) && !is_large(right))) {
@@ -274,7 +287,7 @@ impl<'s, 'db> Spill<'s, 'db> {
             };
             match old.take_if(is_unchanged) {
                 Some(run) => parents.push(BranchEntry { key: part[0].key_cow(), child: Child::Page(run.first) }),
-                None => parents.extend(self.spill_leaf(part, start, fill)),
+                None => parents.extend(self.split_leaf(part, start, fill)),
             }
             start += part.len();
         }
@@ -282,25 +295,61 @@ impl<'s, 'db> Spill<'s, 'db> {
         parents
     }
 
+    /// Returns true if a leaf that was loaded from the pages `old` is not split.
+    fn stays_whole(&self, entries: &[LeafEntry<'db>], old: Option<Run>) -> bool {
+        // A defragmentation reserves runs for the leaves that it moves, so these must keep their length.
+        if !self.reserved.is_empty() {
+            return true;
+        }
+        // The parts of a leaf that has not grown could take more pages than it frees.
+        let old_pages = old.map_or(0, |run| run.count as usize);
+        (2..=PACKED_PAGES_MAX).contains(&old_pages)
+            && self.is_packed(entries)
+            && leaf_bytes(entries).div_ceil(self.page_bytes) <= old_pages.min(self.longest_run())
+    }
+
     /// `start` is the position of the entries in their node.
-    fn spill_leaf(&mut self, entries: &[LeafEntry<'db>], start: usize, fill: f64) -> Vec<BranchEntry<'db>> {
+    fn split_leaf(&mut self, entries: &[LeafEntry<'db>], start: usize, fill: f64) -> Vec<BranchEntry<'db>> {
         let sizes: Vec<usize> = entries.iter().map(LeafEntry::page_bytes).collect();
-        let mut parents = Vec::new();
-        for range in split(&sizes, self.page_bytes, fill) {
-            let key = entries.get(range.start).map(LeafEntry::key_cow).unwrap_or_default();
-            let (id, bytes) = self.allocate_page(&sizes[range.clone()]);
-            let content = Content::Leaf { node: self.entries.len(), range: start + range.start..start + range.end };
-            self.dirty.push(DirtyPage { id, bytes, content });
-            parents.push(BranchEntry { key, child: Child::Page(id) });
+        if !self.is_packed(entries) {
+            let ranges = split(&sizes, self.page_bytes, fill).into_iter();
+            return ranges.map(|range| self.spill_leaf(&entries[range.clone()], start + range.start)).collect();
+        }
+        let (mut parents, mut first) = (Vec::new(), 0);
+        while first < entries.len() {
+            let end = first + split::pack(&sizes[first..], self.page_bytes, self.packed_pages_max(sizes[first]));
+            parents.push(self.spill_leaf(&entries[first..end], start + first));
+            first = end;
         }
         parents
+    }
+
+    /// Returns the number of pages that a packed leaf may take. The file does not grow while the first element fits in
+    /// it, because the disk may be full, and the claims of space do not count on runs for packed leaves.
+    fn packed_pages_max(&self, first_bytes: usize) -> usize {
+        let longest_run = self.longest_run();
+        if pages_of(&[first_bytes], self.page_bytes) <= longest_run { longest_run } else { usize::MAX }
+    }
+
+    /// Returns the largest number of adjacent pages that can be allocated without growing the file.
+    fn longest_run(&self) -> usize {
+        let end_pages = self.file_pages.saturating_sub(self.high_water);
+        usize::try_from(self.freelist.longest_run().max(end_pages)).unwrap_or(usize::MAX)
+    }
+
+    /// Allocates one leaf for the entries, which begin at the position `start` of their node.
+    fn spill_leaf(&mut self, entries: &[LeafEntry<'db>], start: usize) -> BranchEntry<'db> {
+        let (id, bytes) = self.allocate_page(leaf_bytes(entries).div_ceil(self.page_bytes));
+        let content = Content::Leaf { node: self.entries.len(), range: start..start + entries.len() };
+        self.dirty.push(DirtyPage { id, bytes, content });
+        BranchEntry { key: entries.first().map(LeafEntry::key_cow).unwrap_or_default(), child: Child::Page(id) }
     }
 
     fn spill_branch(&mut self, entries: &[BranchEntry<'db>], fill: f64) -> Vec<BranchEntry<'db>> {
         let sizes: Vec<usize> = entries.iter().map(BranchEntry::page_bytes).collect();
         let mut parents = Vec::new();
         for range in split(&sizes, self.page_bytes, fill) {
-            let (id, bytes) = self.allocate_page(&sizes[range.clone()]);
+            let (id, bytes) = self.allocate_page(pages_of(&sizes[range.clone()], self.page_bytes));
             let (entries, mut out) = (&entries[range], vec![0; bytes]);
             encode_branch(&mut out, id, self.overflow(bytes), entries);
             self.dirty.push(DirtyPage { id, bytes, content: Content::Encoded(out) });
@@ -355,9 +404,8 @@ impl<'s, 'db> Spill<'s, 'db> {
         }
     }
 
-    /// Allocates a page for elements of these sizes. Returns its number, and its size with the overflow pages.
-    fn allocate_page(&mut self, sizes: &[usize]) -> (u64, usize) {
-        let pages = (HEADER_BYTES + sizes.iter().sum::<usize>()).div_ceil(self.page_bytes);
+    /// Allocates a page with its overflow pages. Returns its number and its size.
+    fn allocate_page(&mut self, pages: usize) -> (u64, usize) {
         (self.allocate(pages as u64), pages * self.page_bytes)
     }
 
@@ -374,71 +422,5 @@ impl<'s, 'db> Spill<'s, 'db> {
         let first = self.high_water;
         self.high_water += count;
         first
-    }
-}
-
-/// Splits elements of the given sizes into pages. Returns the range of elements in each page. All pages except the last
-/// are filled up to `fill`. Each page has at least [`SPLIT_ELEMENTS_MIN`] elements, even if it then exceeds
-/// `page_bytes` and overflows.
-fn split(sizes: &[usize], page_bytes: usize, fill: f64) -> Vec<Range<usize>> {
-    let filled_bytes = (page_bytes as f64 * fill) as usize;
-    let mut ranges = Vec::new();
-    let mut start = 0;
-    let mut rest_bytes = HEADER_BYTES + sizes.iter().sum::<usize>();
-    loop {
-        let left = sizes.len() - start;
-        let is_small = left <= 2 * SPLIT_ELEMENTS_MIN && rest_bytes <= SPLIT_BYTES_MAX;
-        if (rest_bytes <= page_bytes && left <= ELEMENTS_MAX) || is_small {
-            ranges.push(start..sizes.len());
-            return ranges;
-        }
-        let mut bytes = HEADER_BYTES;
-        let mut count = 0;
-        for &size in &sizes[start..] {
-            let is_full = bytes + size > filled_bytes || left - count == SPLIT_ELEMENTS_MIN;
-            let is_too_large = bytes + size > SPLIT_BYTES_MAX || count == ELEMENTS_MAX;
-            if (count >= SPLIT_ELEMENTS_MIN && is_full) || (count > 0 && is_too_large) {
-                break;
-            }
-            bytes += size;
-            count += 1;
-        }
-        ranges.push(start..start + count);
-        start += count;
-        rest_bytes -= bytes - HEADER_BYTES;
-        if start == sizes.len() {
-            return ranges;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn does_not_split_what_fits_in_a_page() {
-        assert_eq!(split(&[100; 40], 4096, 0.5), vec![0..40; 1]);
-        assert_eq!(split(&[], 4096, 0.5), vec![0..0; 1]);
-    }
-
-    #[test]
-    fn fills_pages_up_to_the_given_share() {
-        // (4096 * 0.9 - 16) / 100 = 36 and (4096 * 0.5 - 16) / 100 = 20 elements.
-        assert_eq!(split(&[100; 100], 4096, 0.9), [0..36, 36..72, 72..100]);
-        assert_eq!(split(&[100; 50], 4096, 0.5), [0..20, 20..50]);
-    }
-
-    #[test]
-    fn keeps_two_elements_in_every_page() {
-        assert_eq!(split(&[5000; 7], 4096, 0.5), [0..2, 2..4, 4..7]);
-        assert_eq!(split(&[5000; 4], 4096, 0.5), vec![0..4; 1]);
-        assert_eq!(split(&[1000, 1000, 1000, 1000, 4000, 10], 4096, 1.0), [0..4, 4..6]);
-    }
-
-    #[test]
-    fn keeps_pages_below_the_limits_of_offsets_and_count() {
-        assert_eq!(split(&[SPLIT_BYTES_MAX; 2], 4096, 0.5), [0..1, 1..2]);
-        assert_eq!(split(&[17; 100_000], 1 << 24, 1.0), [0..ELEMENTS_MAX, ELEMENTS_MAX..100_000]);
     }
 }

@@ -70,7 +70,8 @@ impl<'db> WriteTx<'db> {
     }
 
     /// Sets how full the bucket's pages are when this transaction splits them, from 0.1 to 1.0. Values outside of this
-    /// range are clamped. The default is 0.5. etcd uses 0.9 for the bucket where keys are only appended.
+    /// range are clamped. The default is 0.5. etcd uses 0.9 for the bucket where keys are only appended. It has no
+    /// effect on [packed](super::split) leaves.
     pub(crate) fn set_fill_percent(&mut self, bucket: &[u8], fill: f64) -> Result<(), BoltError> {
         self.bucket(bucket)?.fill = fill.clamp(FILL_MIN, FILL_MAX);
         Ok(())
@@ -94,6 +95,11 @@ impl<'db> WriteTx<'db> {
         let bucket = self.bucket(bucket)?;
         bucket.changed |= bucket.root.node(&pages)?.remove(&pages, key)?;
         Ok(())
+    }
+
+    /// Returns the size of the leaves that the commit would write, in bytes. Visits all their elements.
+    pub(crate) fn changed_bytes(&self) -> usize {
+        self.buckets.values().map(|bucket| bucket.root.loaded_bytes()).sum()
     }
 
     /// Stores a number in the meta page. It lasts until a commit without a seal changes a key.
@@ -164,7 +170,8 @@ impl<'db> WriteTx<'db> {
     ) -> Result<CommitStats, BoltError> {
         let start = Instant::now();
         let Writer { freelist, freelist_run, slot_high_water } = &mut *self.writer;
-        let mut spill = Spill::new(self.pages, freelist, reserved);
+        let file_bytes = self.inner.state.lock().file_bytes;
+        let mut spill = Spill::new(self.pages, file_bytes, freelist, reserved);
         spill.freed.extend(freed.into_iter().chain(*freelist_run));
         let spilled = spill_trees(&self.pages, root, self.buckets, &mut spill);
         let root = match spilled.and_then(|root| spill.check_freed().map(|()| root)) {

@@ -12,7 +12,8 @@ const PUT_OVERHEAD_BYTES: u64 = 64;
 const TOMBSTONE_OVERHEAD_BYTES: u64 = 48;
 /// Records up to this size fill at least three quarters of their leaves.
 const SMALL_RECORD_BYTES_MAX: u64 = 512;
-/// Records up to this size share a leaf, at most four at a time if they exceed a page.
+/// Records up to this size share a leaf. A claim asks for runs that hold four of them, so that leaves can be dense. A
+/// commit makes a longer leaf only if the file has a run for it.
 const SHARING_RECORD_BYTES_MAX: u64 = 16 * PAGE_BYTES;
 
 /// An upper bound for the pages that changes take in the data file.

@@ -4,8 +4,10 @@
 use crate::store::bolt::{
     error::BoltError,
     freelist::{Freelist, Reserved},
+    leaf_length::PACKED_PAGES_MAX,
     node::Child,
-    page::{DEPTH_LEVELS_MAX, ELEMENT_BYTES, HEADER_BYTES, Page, Pages, Run},
+    page::{DEPTH_LEVELS_MAX, ELEMENT_BYTES, Page, Pages, Run},
+    split,
 };
 
 use super::{Phase, ReclaimLimits};
@@ -13,10 +15,10 @@ use super::{Phase, ReclaimLimits};
 /// A leaf that begins at most this many pages below the target is read, because its overflow pages may extend beyond
 /// the target.
 const OVERFLOW_PAGES_LIKELY_MAX: u64 = 1_024;
-/// Maximum number of adjacent leaves that are merged into one group.
-const MERGED_LEAVES_MAX: usize = 64;
-/// A leaf counts as full if its elements take more than `1 - 1 / SPARSE_DIVISOR` of the size to which merged leaves are
-/// filled. A group of sparse leaves does not start with a full leaf.
+/// A group of adjacent leaves that are merged ends at this number of pages.
+const MERGED_PAGES_MAX: usize = 64;
+/// A leaf of small elements counts as full if they take more than `1 - 1 / SPARSE_DIVISOR` of the size to which merged
+/// leaves are filled.
 const SPARSE_DIVISOR: usize = 8;
 /// Minimum number of pages that a step may read, regardless of the limits. The descent to the first leaf alone may read
 /// up to [`DEPTH_LEVELS_MAX`] pages.
@@ -177,66 +179,61 @@ impl<'db> Planner<'_, 'db> {
         start: usize,
         key: &'db [u8],
     ) -> Result<usize, BoltError> {
-        let merged_per_saved_max = self.limits.merged_per_saved_max;
-        // The number is between zero and the page size, so the cast is safe.
-        let full_bytes = (f64::from(self.pages.page_bytes) * self.limits.fill.clamp(0.1, 1.0)) as usize;
-        let mut packing = Packing::new(full_bytes);
-        let (mut sparse, mut seen) = (0, 0);
-        for index in start..page.count().min(start + MERGED_LEAVES_MAX) {
+        let (page_bytes, merged_per_saved_max) = (self.pages.page_bytes as usize, self.limits.merged_per_saved_max);
+        let (mut sizes, mut seen, mut sparse) = (Vec::new(), Group::default(), Group::default());
+        for index in start..page.count() {
             let leaf = self.read(page.child_id(index))?;
-            seen += 1;
-            if !leaf.is_leaf || leaf.run().count > 1 {
+            let pages = leaf.run().count as usize;
+            seen = Group { leaves: seen.leaves + 1, pages: seen.pages + pages };
+            if !leaf.is_leaf || pages > PACKED_PAGES_MAX {
                 break;
             }
-            let bytes_before = packing.bytes;
             for element in 0..leaf.count() {
-                packing.add(ELEMENT_BYTES + leaf.leaf(element)?.pair.len());
+                sizes.push(ELEMENT_BYTES + leaf.leaf(element)?.pair.len());
             }
-            let saved = seen - packing.pages.min(seen);
-            if saved > 0 && saved * merged_per_saved_max >= seen {
+            // A group does not start with a full leaf.
+            if seen.leaves == 1 && self.is_full(&leaf, &sizes) {
+                break;
+            }
+            let saved = seen.pages.saturating_sub(split::leaf_pages(&sizes, page_bytes, self.fill()));
+            if saved * merged_per_saved_max >= seen.pages {
                 sparse = seen;
             }
-            // A group does not start with a full leaf. It ends when further leaves no longer save enough pages.
-            let is_full = packing.bytes - bytes_before > full_bytes - full_bytes / SPARSE_DIVISOR;
-            if (is_full && seen == 1) || (sparse > 0 && seen - sparse >= merged_per_saved_max) {
+            // The group ends when further leaves no longer save enough pages.
+            let is_past_sparse = sparse.leaves > 0 && seen.pages - sparse.pages >= merged_per_saved_max;
+            if is_past_sparse || seen.pages >= MERGED_PAGES_MAX {
                 break;
             }
         }
-        if sparse <= 1 {
-            return Ok(seen);
+        if sparse.leaves <= 1 {
+            return Ok(seen.leaves);
         }
-        self.plan.pages += sparse as u64;
-        self.plan.changes.push(Change::Merge { key, level, count: sparse });
-        Ok(sparse)
+        self.plan.pages += sparse.pages as u64;
+        self.plan.changes.push(Change::Merge { key, level, count: sparse.leaves });
+        Ok(sparse.leaves)
+    }
+
+    /// Returns true if a leaf with elements of these sizes is about as full as a merge would make it.
+    fn is_full(&self, leaf: &Page<'db>, sizes: &[usize]) -> bool {
+        let (page_bytes, used_bytes) = (self.pages.page_bytes as usize, leaf.used_bytes() as usize);
+        if split::is_packed(sizes.iter().copied(), page_bytes) {
+            return split::is_full(used_bytes, page_bytes);
+        }
+        // The number is between zero and the page size, so the cast is safe.
+        let filled_bytes = (page_bytes as f64 * self.fill()) as usize;
+        used_bytes > filled_bytes - filled_bytes / SPARSE_DIVISOR
+    }
+
+    fn fill(&self) -> f64 {
+        self.limits.fill.clamp(0.1, 1.0)
     }
 }
 
-/// Counter for the pages that elements need.
-struct Packing {
-    page_bytes: usize,
+/// The size of adjacent leaves.
+#[derive(Clone, Copy, Default)]
+struct Group {
+    leaves: usize,
     pages: usize,
-    /// Number of elements in the last page.
-    last_elements: usize,
-    /// Used bytes of the last page, including its header.
-    last_bytes: usize,
-    bytes: usize,
-}
-
-impl Packing {
-    fn new(page_bytes: usize) -> Packing {
-        Packing { page_bytes, pages: 0, last_elements: 0, last_bytes: 0, bytes: 0 }
-    }
-
-    fn add(&mut self, bytes: usize) {
-        self.bytes += bytes;
-        if self.pages == 0 || (self.last_elements >= 2 && self.last_bytes + bytes > self.page_bytes) {
-            self.pages += 1;
-            self.last_elements = 0;
-            self.last_bytes = HEADER_BYTES;
-        }
-        self.last_elements += 1;
-        self.last_bytes += bytes;
-    }
 }
 
 /// Applies the changes to a tree. Returns the pages of the nodes that were removed.

@@ -68,16 +68,16 @@ fn stores_a_small_bucket_inline() {
 #[test]
 fn stores_a_large_bucket_as_a_branch_and_leaves() {
     let file = TestFile::new();
-    let value = [7; 1500];
-    put_all(&file.open(), b"b", [&b"k1"[..], b"k2", b"k3", b"k4", b"k5"].map(|key| (key, &value[..])));
+    let value = [7; 1900];
+    let last = [7; 5000];
+    put_all(&file.open(), b"b", [(&b"k1"[..], &value[..]), (&b"k2"[..], &value[..]), (&b"k3"[..], &last[..])]);
     let bytes = file.bytes();
-    // Two elements fill half a page, and no page has fewer. So there are two leaves with 2 and 3 elements, and the
-    // second leaf needs two pages.
+    // Two elements fill the first leaf, and the third needs a leaf of two pages.
     let leaf = &bytes[4 * 4096..];
     assert_eq!(leaf[..16], header(4, 2, 2, 0));
-    assert_eq!(leaf[16..48], u32s(&[0, 32, 2, 1500, 0, 16 + 1502, 2, 1500]));
+    assert_eq!(leaf[16..48], u32s(&[0, 32, 2, 1900, 0, 16 + 1902, 2, 1900]));
     assert_eq!(leaf[48..52], *b"k1\x07\x07");
-    assert_eq!(bytes[5 * 4096..5 * 4096 + 16], header(5, 2, 3, 1));
+    assert_eq!(bytes[5 * 4096..5 * 4096 + 16], header(5, 2, 1, 1));
     let branch = [header(7, 1, 2, 0), u32s(&[32, 2]), u64s(&[4]), u32s(&[18, 2]), u64s(&[5]), b"k1k3".to_vec()];
     assert_eq!(bytes[7 * 4096..8 * 4096], page(&[&branch.concat()]));
     assert_eq!(bytes[8 * 4096..9 * 4096], page(&[&header(8, 2, 1, 0), &u32s(&[1, 16, 1, 16]), b"b", &u64s(&[7, 0])]));

@@ -5,6 +5,7 @@ mod batch;
 mod crash;
 mod damage;
 mod failures;
+mod fill;
 mod interop;
 mod layout;
 mod model;

@@ -19,7 +19,7 @@ use crate::store::{
 const REQUESTED_KEPT_PERCENT: u64 = 1;
 /// A step on a full disk moves at most this part of the reserve, because it frees its old pages only afterwards.
 const STEP_RESERVE_DIVISOR: u64 = 4;
-/// Maximum number of leaves that a background run writes for each leaf that it saves.
+/// Maximum number of pages that a background run writes for each page that it saves.
 const BACKGROUND_MERGED_PER_SAVED_MAX: usize = 8;
 /// Pause after a step, as (multiple of the duration of the step, minimum). Background runs pause longer than requested
 /// runs.

@@ -17,6 +17,9 @@ use crate::store::{
 const DELETIONS_PER_PAUSE: usize = 192;
 /// Length of a pause between deletions.
 const DELETION_PAUSE: Duration = Duration::from_micros(100);
+/// A commit takes no further deletions once it copies this many bytes of neighbouring records. That limits how long
+/// other commits wait, and the free space that the copies need.
+const COPIED_BYTES_MAX: usize = 6 << 20;
 
 /// The name of a record in bucket `key`. A field of type `Revision` would take 8 more bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,22 +90,28 @@ impl ObsoleteRecords {
         count_max: usize,
     ) -> Result<usize, MvccError> {
         let mut oldest = Vec::from_iter(iter::from_fn(|| self.names.pop()).take(count_max).map(|Reverse(name)| name));
-        while let Err(error) = self.delete(shared, db, compacted, &oldest) {
+        let count = loop {
+            let error = match self.delete(shared, db, compacted, &oldest) {
+                Ok(count) => break count,
+                Err(error) => error,
+            };
             // A commit copies the neighbours of its records. On a full disk, a smaller one may still fit.
             let is_full = matches!(&error, MvccError::Bolt(error) if is_disk_full(error));
             self.names.extend(oldest.drain(if is_full { oldest.len() / 2 } else { 0 }..).map(Reverse));
             if oldest.is_empty() {
                 return Err(error);
             }
-        }
+        };
+        self.names.extend(oldest.drain(count..).map(Reverse));
         if self.names.is_empty() {
             self.names.shrink_to_fit();
         }
-        Ok(oldest.len())
+        Ok(count)
     }
 
-    fn delete(&self, shared: &Shared, db: &bolt::Db, compacted: i64, names: &[RecordName]) -> Result<(), MvccError> {
-        let (mut tx, mut deleted) = (SummedTx::begin(db)?, 0);
+    /// Deletes the first of the records in one commit, and returns their number.
+    fn delete(&self, shared: &Shared, db: &bolt::Db, compacted: i64, names: &[RecordName]) -> Result<usize, MvccError> {
+        let (mut tx, mut count, mut deleted) = (SummedTx::begin(db)?, 0, 0);
         for part in names.chunks(DELETIONS_PER_PAUSE) {
             if db.is_cold() {
                 KeyBucket::open(&db.read()?)?
@@ -115,12 +124,17 @@ impl ObsoleteRecords {
                     return Err(MvccError::damaged(name.revision(), "missing in the file"));
                 }
             }
+            count += part.len();
             thread::sleep(DELETION_PAUSE);
+            if count < names.len() && tx.changed_bytes() >= COPIED_BYTES_MAX {
+                break;
+            }
         }
+        let names = &names[..count];
         pruning::prune(&db.read()?, &mut tx, &Vec::from_iter(names.iter().map(|name| name.revision())), compacted)?;
         shared.commit(tx)?;
         shared.metrics.compaction_keys.inc_by(deleted);
         shared.publish_file_metrics(db);
-        Ok(())
+        Ok(count)
     }
 }

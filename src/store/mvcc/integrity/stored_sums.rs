@@ -117,6 +117,11 @@ impl<'db> SummedTx<'db> {
         Ok(true)
     }
 
+    /// Returns the size of the leaves that the commit would write, in bytes.
+    pub(in crate::store::mvcc) fn changed_bytes(&self) -> usize {
+        self.tx.changed_bytes()
+    }
+
     /// Sets or deletes a pair of any other bucket. Must be called only once for each key.
     pub(in crate::store::mvcc) fn write(
         &mut self,

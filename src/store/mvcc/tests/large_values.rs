@@ -44,3 +44,42 @@ fn a_start_finds_the_keys_of_small_and_large_values() {
         assert_eq!(store.get(key.as_bytes(), 0).unwrap().unwrap().value, value);
     }
 }
+
+#[test]
+fn the_claimed_space_holds_values_of_any_size() {
+    let (_dir, _, store) = fresh();
+    let (db, mut random) = (store.shared().db().unwrap(), fastrand::Rng::with_seed(1));
+    let all_sizes = [400..=600, 1..=5_000, 2_100..=2_100, 4_096..=4_096, 8_192..=8_192, 1..=70_000];
+    for (sizes, index) in all_sizes.into_iter().zip(1..) {
+        for number in 0..200 {
+            put(&store, &name(number), &"v".repeat(random.usize(sizes.clone())));
+        }
+        store.end_entry(at(index));
+        let claimed_bytes = store.space().data(|data| data.needed_bytes() - data.reserve_bytes());
+        let before = db.size_in_use_bytes();
+        flush(&store).unwrap();
+        let taken_bytes = db.size_in_use_bytes() - before;
+        assert!(taken_bytes <= claimed_bytes, "{sizes:?}: {taken_bytes} of {claimed_bytes}");
+    }
+}
+
+#[test]
+fn a_compaction_copies_long_leaves_in_several_commits() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = open_with(&dir.path().join("db"), StoreOptions { compaction_batch_revisions: 1_000, ..options() });
+    let (db, value) = (store.shared().db().unwrap(), "v".repeat(4_096));
+    (0..7_000).for_each(|number| _ = put(&store, &number.to_string(), &value));
+    (0..7_000).step_by(7).for_each(|number| _ = delete(&store, &number.to_string()));
+    put(&store, "last", "");
+    store.end_entry(at(1));
+    flush(&store).unwrap();
+    let (before, (done, finished)) = (db.read().unwrap().snapshot_bytes(), callback());
+    store.compact(store.revision(), Some(done)).unwrap();
+    store.end_entry(at(2));
+    flush(&store).unwrap();
+    finished.recv_timeout(RESULT_WAIT_MAX).unwrap().unwrap();
+    // One commit would need new pages for all 28 MB.
+    let grown_bytes = db.read().unwrap().snapshot_bytes().saturating_sub(before);
+    assert!(grown_bytes < 14 << 20, "{grown_bytes}");
+    assert_eq!(store.shared().metrics.compaction_keys.get(), 2_000);
+}

@@ -29,7 +29,7 @@ fn compact(store: &Store, revision: i64, index: u64) {
 fn defragmentation_shrinks_the_file_and_keeps_all_data() {
     let (_dir, path, store) = fresh();
     let value = "v".repeat(500);
-    for n in 0..4_000 {
+    for n in 0..5_000 {
         put(&store, &format!("k{:04}", n % 400), &value);
     }
     seal(&store, 1);
