@@ -1,5 +1,6 @@
 """Finds the bytes in use in a data file and in a log segment. See docs/internals/storage.md for the formats."""
 
+import itertools
 import re
 import struct
 from collections.abc import Iterator
@@ -13,7 +14,8 @@ META = struct.Struct("<IIIIQQQQQQ")
 BRANCH, LEAF = 1, 2
 BUCKET_FLAG = 1
 NO_FREELIST = 2**64 - 1
-ENTRY_RECORD = 2
+ENTRY_RECORD, STAMPS_RECORD = 2, 7
+SECTOR, STAMP = 512, 8
 # The envelope of a purge record, up to its index.
 PURGE_RECORD = re.compile(rb"\x08\x05\x10[\x80-\xff]*.\x1a.\x08([\x80-\xff]*.)", re.DOTALL)
 # A key of the clients, and the serial number of its value.
@@ -110,25 +112,50 @@ class DataFile:
             self.records.setdefault(bucket, {})[key] = self._content[value : value + value_size]
 
 
+def frames(records: bytes) -> Iterator[tuple[int, int]]:
+    """Yields the start and the end of each record, without its padding."""
+    start = 0
+    while frame := int.from_bytes(records[start : start + 8], "little"):
+        end = start + 8 + frame % 2**56
+        if end > len(records):
+            return
+        yield start, end
+        start = end + -end % 8
+
+
+def without_stamps(segment: bytes) -> tuple[bytes, int]:
+    """Returns the records of a segment, and the size of a stamp or 0. The sectors of a former segment become zeros."""
+    payload = SECTOR - STAMP
+    for start, end in itertools.islice(frames(segment[:payload]), 2, 3):
+        if segment[start + 9] == STAMPS_RECORD:
+            # The record ends with both stamps, and the two bytes of the field `end`.
+            former = segment[end - 2 - STAMP : end - 2]
+            sectors = (segment[at : at + SECTOR] for at in range(0, len(segment), SECTOR))
+            parts = (bytes(payload) if any(former) and it[payload:] == former else it[:payload] for it in sectors)
+            return b"".join(parts), STAMP
+    return segment, 0
+
+
 def log_records(segment: bytes) -> Iterator[Region]:
     """Yields the records of an intact segment, without their padding."""
-    start, write, distance = 0, 0, 0
-    while frame := int.from_bytes(segment[start : start + 8], "little"):
-        end = start + 8 + frame % 2**56
-        if end > len(segment):
-            return
-        match = WRITE.search(segment, start, end)
+    records, stamp = without_stamps(segment)
+
+    def in_file(offset: int) -> int:
+        return offset + offset // (SECTOR - STAMP) * stamp
+
+    write, distance = 0, 0
+    for start, end in frames(records):
+        match = WRITE.search(records, start, end)
         write, distance = (int(match[1]), 0) if match else (write, distance + 1)
         # The envelope begins with the tag and the value of its field `type`.
-        label = "log entry" if segment[start + 9] == ENTRY_RECORD else "log record"
-        yield Region(label, start, end, f"write {write} + {distance}")
-        start = end + -end % 8
+        label = "log entry" if records[start + 9] == ENTRY_RECORD else "log record"
+        yield Region(label, in_file(start), in_file(end - 1) + 1, f"write {write} + {distance}")
 
 
 def purged_index(segment: bytes) -> int:
     """Returns the index of the last entry that an intact segment records as purged, or 0."""
-    index = 0
-    for record in log_records(segment):
-        if match := PURGE_RECORD.match(segment, record.start + 8):
+    index, (records, _) = 0, without_stamps(segment)
+    for start, _ in frames(records):
+        if match := PURGE_RECORD.match(records, start + 8):
             index = sum((byte & 0x7F) << 7 * place for place, byte in enumerate(match[1]))
     return index

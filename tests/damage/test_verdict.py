@@ -50,6 +50,15 @@ class Verdict(unittest.TestCase):
             damage.path.with_name("1-9.wal").write_bytes(segment(5, bytes([0x08, purged])))
             self.assertEqual(damage.proof() is not None, is_gone)
 
+    def test_the_records_of_a_reused_segment_skip_its_stamps_and_its_old_sectors(self) -> None:
+        own, former = b"own     ", b"former  "
+        # Each of these records has 120 bytes, so the fifth one crosses the first stamp.
+        entry, stamps = segment(2, bytes(106)), segment(7, bytes(88) + own + former + b"\x20\x7f")
+        records = 2 * entry + stamps + 2 * entry
+        content = records[:504] + own + records[504:].ljust(504, b"\0") + own + entry.ljust(504, b"\0") + former
+        found = [(region.start, region.end) for region in regions(Path("0-0.wal"), content)]
+        self.assertEqual(found[3:], [(360, 480), (480, 608)])
+
     def test_unnoticed_damage_fails_its_seed(self) -> None:
         self.assertTrue(Result(plan(0), effect="unnoticed").has_failed())
 

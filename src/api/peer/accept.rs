@@ -14,7 +14,7 @@ use tokio_util::either::Either;
 use tower::ServiceExt as _;
 
 use super::{
-    frame::{CONTROL_PREFACE, LOG_PREFACE, Preface},
+    frame::{CONTROL_PREFACE, FORWARD_PREFACE, LOG_PREFACE, Preface},
     frame_server,
     routes::{self, Handlers, Identified},
 };
@@ -26,13 +26,16 @@ use crate::{
     base::{config::Settings, task},
 };
 
-/// Maximum number of incoming connections. Each other member opens up to five.
+/// Maximum number of incoming connections. Each other member opens up to six.
 pub(super) const CONNECTIONS_MAX: usize = 64;
 /// Time limit for the first valid call on a new connection. The connection is closed if none arrives.
 const FIRST_CALL_WAIT_MAX: Duration = Duration::from_secs(5);
 const CALLS_MAX: u32 = 1024;
 /// Flow-control window of a call. It allows 1 Gbit/s at a round-trip time of 33 ms.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// Largest frame of HTTP/2. Each frame costs a system call, but a transfer shows progress only in whole frames. This
+/// size takes half a second at 1 Mbit/s.
+const HTTP2_FRAME_BYTES_MAX: u32 = 64 << 10;
 
 pub(super) struct PeerListener {
     handlers: Arc<Handlers>,
@@ -92,14 +95,8 @@ impl PeerListener {
     ) -> io::Result<()> {
         let mut preface = Preface::default();
         stream.read_exact(&mut preface).await?;
-        if [CONTROL_PREFACE, LOG_PREFACE].contains(&preface) {
-            return frame_server::serve(
-                stream,
-                (&self.handlers, identified),
-                preface == LOG_PREFACE,
-                2 * self.ping_interval,
-            )
-            .await;
+        if [CONTROL_PREFACE, LOG_PREFACE, FORWARD_PREFACE].contains(&preface) {
+            return frame_server::serve(stream, (&self.handlers, identified), preface, 2 * self.ping_interval).await;
         }
         let (reader, writer) = split(stream);
         let stream = join(io::Cursor::new(preface).chain(reader), writer);
@@ -115,6 +112,7 @@ impl PeerListener {
             .max_local_error_reset_streams(None)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(2 * STREAM_WINDOW_BYTES)
+            .max_frame_size(HTTP2_FRAME_BYTES_MAX)
             .keep_alive_interval(self.ping_interval)
             .keep_alive_timeout(self.ping_interval)
             .serve_connection(TokioIo::new(stream), calls)

@@ -23,7 +23,7 @@ use tower::{service_fn, util::MapResponse};
 
 use super::{
     connector::Connector,
-    frame::{Content, LOG_PREFACE},
+    frame::{CONTROL_PREFACE, Content, FORWARD_PREFACE, LOG_PREFACE},
     link::{FrameLink, unexpected_frame},
     links::{FrameLinks, Opened},
     protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH},
@@ -189,8 +189,10 @@ impl Transport for PeerTransport {
     fn control(&self, to: u64, request: pb::ControlRequest) -> PeerCall<pb::ControlResponse> {
         use pb::control_request::Request::{Bootstrap, Forward, Heartbeat, PreVote, Vote};
         match request.request {
-            Some(Heartbeat(_) | Forward(_)) if request.encoded_len() <= CONTROL_BYTES_MAX => {
-                match self.links.control(to) {
+            Some(Heartbeat(_) | Forward(_)) => {
+                let preface =
+                    if request.encoded_len() <= CONTROL_BYTES_MAX { CONTROL_PREFACE } else { FORWARD_PREFACE };
+                match self.links.get(to, preface) {
                     Some(link) => Self::frame(link, Content::Request(request)),
                     None => self.unary(to, CONTROL_PATH, request),
                 }
@@ -223,7 +225,7 @@ impl Transport for PeerTransport {
                 let responses = transport.append_over_grpc(to, requests).map_ok(|response| (response, None));
                 let responses = responses.chain(stream::iter([Err(PeerError::Unknown("the member is busy".into()))]));
                 // Behind a proxy, a member also declines while it is down.
-                Ok(responses.inspect_err(move |_| transport.links.reset_log(to)).boxed())
+                Ok(responses.inspect_err(move |_| transport.links.reset(to, LOG_PREFACE)).boxed())
             }
         });
         responses.try_flatten_stream().boxed()
@@ -232,14 +234,17 @@ impl Transport for PeerTransport {
     fn read_index(&self, to: u64, term: u64) -> PeerCall<pb::ControlResponse> {
         let request = Some(pb::control_request::Request::ReadIndex(pb::Empty {}));
         // The original of a copy may have a later term.
-        match self.links.control(to).filter(|_| !self.members.may_be_copy()) {
+        match self.links.get(to, CONTROL_PREFACE).filter(|_| !self.members.may_be_copy()) {
             Some(link) => Self::frame(link, Content::ReadIndex(term)),
             None => self.unary(to, CONTROL_PATH, pb::ControlRequest { request }),
         }
     }
 
     fn term(&self, to: u64) -> PeerCall<u64> {
-        let link = self.links.control(to).ok_or_else(|| PeerError::NotSent("the member accepts no frames".into()));
+        let link = self
+            .links
+            .get(to, CONTROL_PREFACE)
+            .ok_or_else(|| PeerError::NotSent("the member accepts no frames".into()));
         Box::pin(async {
             match link?.call(Content::Term(0)).await? {
                 Content::Term(term) => Ok(term),
@@ -269,7 +274,8 @@ impl Transport for PeerTransport {
     }
 
     fn reconnect(&self, to: u64) {
-        self.links.reset_log(to);
+        self.links.reset(to, LOG_PREFACE);
+        self.links.reset(to, FORWARD_PREFACE);
         self.channels.lock().retain(|(id, traffic), _| *id != to || *traffic == Traffic::Control);
     }
 }

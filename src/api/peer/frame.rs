@@ -16,6 +16,8 @@ use crate::cluster::consensus::CONTROL_BYTES_MAX;
 pub(super) type Preface = [u8; 24];
 pub(super) const CONTROL_PREFACE: Preface = *b"revgate/1 control   \r\n\r\n";
 pub(super) const LOG_PREFACE: Preface = *b"revgate/1 log       \r\n\r\n";
+/// For large forwarded batches, which would delay heartbeats. Release 1.2 closes such a connection, as a proxy does.
+pub(super) const FORWARD_PREFACE: Preface = *b"revgate/1 forward   \r\n\r\n";
 
 /// Maximum size of a frame without log entries, in bytes.
 const SMALL_FRAME_BYTES_MAX: usize = 2 * CONTROL_BYTES_MAX;

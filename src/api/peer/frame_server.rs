@@ -19,7 +19,9 @@ use tokio::{
 use tokio_util::{codec::Framed, io::InspectReader};
 
 use super::{
-    frame::{Appended, CALLS_MAX, Content, EntrySample, Frame, FrameCodec, Hint},
+    frame::{
+        Appended, CALLS_MAX, CONTROL_PREFACE, Content, EntrySample, Frame, FrameCodec, Hint, LOG_PREFACE, Preface,
+    },
     protocol::check_envelope,
     routes::{ENTRIES_BYTES_MAX, Handlers, Identified},
 };
@@ -61,13 +63,14 @@ impl Replication {
 pub(super) async fn serve(
     socket: impl AsyncRead + AsyncWrite + Unpin,
     (handlers, identified): (&Handlers, &Identified),
-    has_entries: bool,
+    preface: Preface,
     patience: Duration,
 ) -> io::Result<()> {
+    let (has_entries, has_large_frames) = (preface == LOG_PREFACE, preface != CONTROL_PREFACE);
     let (sender_id, is_active) = (AtomicU64::new(0), AtomicBool::new(true));
     let socket = InspectReader::new(socket, |bytes: &[u8]| {
         is_active.store(true, Ordering::Relaxed);
-        if has_entries {
+        if has_large_frames {
             handlers.record_transfer(sender_id.load(Ordering::Relaxed), bytes.len());
         }
     });
@@ -79,7 +82,7 @@ pub(super) async fn serve(
         let mut sender = handlers.sender(check(envelope)?);
         identified.0.notify_one();
         frames.send(Frame::default()).await?;
-        if has_entries {
+        if has_large_frames {
             frames.codec_mut().0.set_max_frame_length(ENTRIES_BYTES_MAX);
         }
         let (mut calls, mut log) = (FuturesUnordered::new(), Replication::none());
@@ -175,7 +178,10 @@ mod tests {
 
     use tokio::io::duplex;
 
-    use super::{super::protocol::Envelope, *};
+    use super::{
+        super::{frame::FORWARD_PREFACE, protocol::Envelope},
+        *,
+    };
     use crate::{
         base::metrics::Metrics,
         store::members::{Member, Members},
@@ -190,12 +196,12 @@ mod tests {
     }
 
     /// Returns the number of responses of member 1 of cluster 7, and the reason for which it closes the connection.
-    async fn exchange(requests: Vec<Frame>) -> (usize, String) {
+    async fn exchange(preface: Preface, requests: Vec<Frame>) -> (usize, String) {
         let (handlers, (caller, socket)) = (Handlers::new(Arc::new(members(7, 1)), &Metrics::new()), duplex(1 << 20));
         let mut caller = Framed::new(caller, FrameCodec::default());
         caller.send_all(&mut stream::iter(requests).map(Ok)).await.unwrap();
         let error =
-            serve(socket, (&handlers, &Identified::default()), false, Duration::from_secs(1)).await.unwrap_err();
+            serve(socket, (&handlers, &Identified::default()), preface, Duration::from_secs(1)).await.unwrap_err();
         (caller.count().await, error.to_string())
     }
 
@@ -209,8 +215,15 @@ mod tests {
             (vec![ping(7, 1), ping(7, 3)], 1, "belongs to member 1"),
             (vec![ping(7, 1), large], 1, "too big"),
         ] {
-            let (responses, error) = exchange(requests).await;
+            let (responses, error) = exchange(CONTROL_PREFACE, requests).await;
             assert!(responses == expected && error.contains(reason), "{reason}: {responses} responses, {error}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_connection_for_forwards_takes_large_frames() {
+        let batch = pb::ForwardRequest { batch: vec![0; 100_000].into(), ..Default::default() };
+        let large = Frame::new(1, Content::Request(pb::ControlRequest { request: Some(Request::Forward(batch)) }));
+        assert_eq!(exchange(FORWARD_PREFACE, vec![ping(7, 1), large]).await, (2, "timed out".into()));
     }
 }

@@ -13,7 +13,7 @@ use tokio::{
 
 use super::{
     connector::{CONNECT_PAUSE, Connector},
-    frame::{CONTROL_PREFACE, LOG_PREFACE, Preface},
+    frame::{CONTROL_PREFACE, Preface},
     link::FrameLink,
 };
 use crate::{
@@ -81,17 +81,17 @@ impl FrameLinks {
         opening
     }
 
-    /// Returns the connection for small calls if it is open. A heartbeat must not wait for a new one.
-    pub(super) fn control(&self, to: u64) -> Option<Arc<FrameLink>> {
-        match self.open(to, CONTROL_PREFACE).peek()? {
+    /// Returns a connection for calls if it is open. A heartbeat must not wait for a new one.
+    pub(super) fn get(&self, to: u64, preface: Preface) -> Option<Arc<FrameLink>> {
+        match self.open(to, preface).peek()? {
             Opened::Link(link) => Some(Arc::clone(link)),
             _ => None,
         }
     }
 
-    /// Forgets the connection for entries, or that the member has declined it.
-    pub(super) fn reset_log(&self, to: u64) {
-        self.links.lock().retain(|key, opening| *key != (to, LOG_PREFACE) || opening.peek().is_none());
+    /// Forgets a connection, or that the member has declined it.
+    pub(super) fn reset(&self, to: u64, preface: Preface) {
+        self.links.lock().retain(|key, opening| *key != (to, preface) || opening.peek().is_none());
     }
 
     /// Waits until the connection to a member closes. Succeeds if the member then refuses new ones.

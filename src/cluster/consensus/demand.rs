@@ -1,11 +1,6 @@
 //! The disk space that commands and log entries need.
 
-use std::io;
-
-use super::{
-    log::log_store::LogStore,
-    types::{Payload, ProposalBatch},
-};
+use super::{batch::ProposalBatch, log::log_store::LogStore, types::Payload};
 use crate::{
     base::proto::revgatepb::{Command, command::Request},
     store::{
@@ -29,10 +24,10 @@ pub(super) fn combine(demands: Vec<(Demand, Role)>) -> (Demand, Role) {
     demands.into_iter().fold((Demand::default(), Role::Proposer), add)
 }
 
-/// Claims the space of a batch that is in a log already. Fails if a command is malformed.
-pub(super) fn claim_logged(state: &ReplicatedState, batch: &ProposalBatch) -> io::Result<Claim> {
-    let demand = batch.shared_commands()?.iter().map(|command| state.command_demand(command)).sum();
-    Ok(state.store.space().claim(demand, batch.encoded().len() as u64))
+/// Claims the space of a batch that is in a log already.
+pub(super) fn claim_logged(state: &ReplicatedState, batch: &ProposalBatch, commands: &[Command]) -> Claim {
+    let demand = commands.iter().map(|command| state.command_demand(command)).sum();
+    state.store.space().claim(demand, batch.encoded().len() as u64)
 }
 
 /// Claims the space of the entries that a start finds in the log, and not in the data file.
@@ -42,8 +37,9 @@ pub(super) fn claim_unapplied(state: &ReplicatedState, log: &LogStore) {
     for entry in log.cache().slice(first, u64::MAX) {
         // Apply reports a malformed entry.
         if let Payload::Normal(batch) = &entry.payload
-            && let Ok(mut claim) = claim_logged(state, batch)
+            && let Ok(commands) = batch.shared_commands()
         {
+            let mut claim = claim_logged(state, batch, &commands);
             claim.written();
             batch.set_claim(claim);
         }

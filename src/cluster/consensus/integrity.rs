@@ -5,8 +5,7 @@ use std::{io, sync::atomic::Ordering, time::Duration};
 use tokio::time::Instant;
 
 use super::{
-    handle::Consensus, network::transport::PeerCall, read_index::wait_until_applied,
-    state_machine::snapshot::SnapshotData,
+    handle::Consensus, network::transport::PeerCall, read_index::wait_for_apply, state_machine::snapshot::SnapshotData,
 };
 use crate::{
     base::proto::{peerpb as pb, revgatepb::command::Request},
@@ -139,7 +138,7 @@ impl Consensus {
         let (member, store) = (&self.inner.member, &self.inner.store);
         let deadline = Instant::now() + member.leadership.election_timeout / 2;
         // After a timeout, the digest is missing.
-        drop(wait_until_applied(&member.raft, index, deadline).await);
+        drop(wait_for_apply(&member.raft, move |applied| applied.index >= index, deadline).await);
         pb::StateResponse { digest: store.digest_at(index), is_damaged: store.faults().damage().is_some() }
     }
 

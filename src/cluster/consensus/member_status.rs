@@ -14,7 +14,7 @@ use std::{
 };
 
 use tokio::{
-    sync::SetOnce,
+    sync::{SetOnce, watch},
     time::{Instant, sleep},
 };
 
@@ -23,7 +23,10 @@ use super::{
     types::{Membership, Vote, is_sole_voter},
 };
 use crate::{
-    base::sync::{Mutex, MutexGuard},
+    base::{
+        proto::peerpb::{AppendRequest, Position},
+        sync::{Mutex, MutexGuard},
+    },
     store::{mvcc::LogPosition, wal::WalError},
 };
 
@@ -46,8 +49,17 @@ pub(super) struct MemberStatus {
     pub(super) confirmations: AtomicU64,
     /// Last term in which a second leader has called.
     pub(super) disputed_term: AtomicU64,
-    /// Highest commit index that this member has sent as a leader.
-    pub(super) sent_committed: AtomicU64,
+    /// Index of the last durable entry.
+    pub(super) durable: watch::Sender<u64>,
+    /// Time that the last write of entries and its sync have taken.
+    pub(super) sync_time: Mutex<Duration>,
+    /// The last entry that this member has sent as committed or announced as durable. A follower may have applied it.
+    released: Mutex<LogPosition>,
+    /// Set to leave announcements out of `released`. Used to test the checks of the simulation.
+    #[cfg(test)]
+    pub(super) forgets_announcements: AtomicBool,
+    /// Highest read index that this member has given to a follower.
+    pub(super) followers_read_index: watch::Sender<u64>,
     /// Highest commit index that a leader has sent.
     leader_committed: AtomicU64,
     /// Index up to which the log must be purged, even if a follower still needs the entries.
@@ -105,6 +117,27 @@ impl MemberStatus {
     pub(super) fn leads_three(&self) -> Option<(u64, [u64; 2])> {
         let role = self.role.lock();
         role.other_voters.filter(|_| role.led_term != 0 && !role.stopped).map(|others| (role.led_term, others))
+    }
+
+    /// Records a request of this leader. Must be called before the request is sent.
+    pub(super) fn sending(&self, request: &AppendRequest) {
+        let Position { term, index } = request.committed.unwrap_or_default();
+        let committed = LogPosition { term, index };
+        let announced = LogPosition { term: request.vote.unwrap_or_default().term, index: request.durable_index };
+        let has_announcement = announced.index > 0;
+        #[cfg(test)]
+        let has_announcement = has_announcement && !self.forgets_announcements.load(Ordering::Relaxed);
+        let mut released = self.released.lock();
+        *released = committed.max(*released);
+        if has_announcement {
+            *released = announced.max(*released);
+        }
+    }
+
+    /// Returns the last entry that a follower of this member may have applied. Each read index must cover it, unless it
+    /// is from an earlier term: the entry is then either lost, or before the first one of the current term.
+    pub(super) fn released(&self) -> LogPosition {
+        *self.released.lock()
     }
 
     /// Records a request of the leader of `term`, and the commit index in it.

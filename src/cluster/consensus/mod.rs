@@ -4,8 +4,10 @@
 //! depend on the formats of the log and of the backend file.
 
 mod apply_memory;
+mod batch;
 pub(crate) mod compressed_commands;
 mod demand;
+mod early_commit;
 mod error;
 mod handle;
 mod integrity;

@@ -3,18 +3,15 @@
 pub(super) mod append_stream;
 pub(super) mod heartbeats;
 pub(super) mod incoming;
+mod incoming_snapshot;
 #[cfg(test)]
 pub(super) mod no_peers;
+mod notices;
 pub(super) mod peers;
 pub(super) mod transport;
 pub(super) mod wire;
 
-use std::{
-    future::ready,
-    iter,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{future::ready, iter, sync::Arc, time::Duration};
 
 use futures_util::{
     Stream, StreamExt as _,
@@ -33,6 +30,7 @@ use openraft::{
 
 use self::{
     heartbeats::HeartbeatSender,
+    notices::Notices,
     peers::{Peer, Peers, unexpected},
 };
 use super::{
@@ -43,7 +41,7 @@ use super::{
         snapshot::{Snapshot, SnapshotData},
         snapshot_sender,
     },
-    types::{TypeConfig, Vote, plain_bytes, position_of},
+    types::{TypeConfig, Vote, position_of},
 };
 use crate::{
     base::proto::peerpb::{self as pb, control_request::Request, control_response::Response},
@@ -70,6 +68,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         let (peer, disk_thread) = (self.peers.get(target), self.disk_thread.clone());
         RaftClient {
             peer,
+            members: Arc::clone(&self.members),
             status: Arc::clone(&self.status),
             sampler: self.sampler.clone(),
             disk_thread,
@@ -93,6 +92,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// Sends the requests of the library to one member.
 pub(super) struct RaftClient {
     peer: Arc<Peer>,
+    members: Arc<Members>,
     status: Arc<MemberStatus>,
     sampler: LogSampler,
     disk_thread: DiskThread,
@@ -139,18 +139,23 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let (status, own_status) = (&self.status, Arc::clone(&self.status));
-        let requests = requests
-            .map(|request| (wire::write_append(&request), request.entries.iter().map(plain_bytes).sum()))
-            .inspect(move |(request, _)| {
-                own_status.sent_committed.fetch_max(request.committed.unwrap_or_default().index, Ordering::SeqCst);
-            });
         let (sends_entries, follower) = (self.heartbeats.is_none(), self.peer.id);
         let responses = match &mut self.heartbeats {
-            Some(sender) => stream::unfold((sender, requests), async |(sender, mut requests)| {
-                Some((sender.send(requests.next().await?.0).await.map(|response| (response, None)), (sender, requests)))
-            })
-            .boxed(),
-            None => Arc::clone(&self.peer).append(self.sampler.clone(), requests.boxed()).boxed(),
+            Some(sender) => {
+                let requests = requests.map(|request| wire::write_append(&request));
+                let requests = requests.inspect(move |request| own_status.sending(request));
+                stream::unfold((sender, requests), async |(sender, mut requests)| {
+                    Some((
+                        sender.send(requests.next().await?).await.map(|response| (response, None)),
+                        (sender, requests),
+                    ))
+                })
+                .boxed()
+            }
+            None => {
+                let requests = Notices::stream(requests.boxed(), follower, own_status, Arc::clone(&self.members));
+                Arc::clone(&self.peer).append(self.sampler.clone(), requests.boxed()).boxed()
+            }
         };
         let results = responses.map(move |response| {
             let result = response.and_then(|response| wire::read_append_result(response).ok_or_else(unexpected));

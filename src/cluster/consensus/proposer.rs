@@ -11,6 +11,7 @@ pub(super) mod wakeups;
 use std::{
     collections::VecDeque,
     future::Future,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -30,17 +31,17 @@ use tokio::{
 };
 
 use self::{
-    commit_delay::{Backlog, CommitDelay, Trigger},
+    commit_delay::{Backlog, CommitDelay, Pipeline, Trigger},
     forwarding::{Attempt, ForwardedBatches},
 };
 use super::{
+    batch::{ProposalBatch, Response, Waiter},
     compressed_commands::CompressorPool,
     demand,
     leadership::Leadership,
-    member_status::MemberStatus,
     network::{transport::PeerError, wire::read_refusal},
     proposal_time::ProposalTime,
-    types::{ProposalBatch, Response, TypeConfig, Waiter},
+    types::TypeConfig,
 };
 use crate::{
     base::{
@@ -234,26 +235,34 @@ impl Proposer {
     pub(super) async fn run(mut self, leadership: &Leadership, forwarded: &ForwardedBatches) {
         let failed = self.queue.metrics.proposals_failed.clone();
         let mut in_flight = FuturesOrdered::new();
-        let (mut in_flight_bytes, mut proposed_at) = (0, Instant::now());
+        let (mut in_flight_requests, mut in_flight_bytes, mut proposed_at) = (0, 0, Instant::now());
         loop {
             let is_full = in_flight.len() >= ENTRIES_IN_FLIGHT_MAX;
+            let pipeline = Pipeline { is_sole_voter: leadership.status.is_ready(), is_empty: in_flight.is_empty() };
             let may_overlap = in_flight.len() < SLOW_ENTRIES_IN_FLIGHT_MAX
                 && in_flight_bytes < BATCH_BYTES_MAX
-                && !leadership.status.is_ready();
+                && !pipeline.is_sole_voter;
             let not_before = is_full.then(|| proposed_at + SLOW_ENTRY_INTERVAL);
             tokio::select! {
                 // Finished entries come first, because they free capacity for new ones.
                 biased;
                 Some((completed, bytes)) = in_flight.next(), if !in_flight.is_empty() => {
+                    let writes = in_flight_requests + self.requests.len() + usize::from(self.carried.is_some());
+                    self.delay.observe(writes, *leadership.status.sync_time.lock());
+                    in_flight_requests -= completed;
                     in_flight_bytes -= bytes;
                     self.queue.in_flight_since.lock().pop_front();
-                    self.delay.observe(self.requests.len() + usize::from(self.carried.is_some()) + completed);
                 }
-                first = self.wait_for_batch(&leadership.status, not_before), if !is_full || may_overlap => {
+                first = self.wait_for_batch(pipeline, not_before), if !is_full || may_overlap => {
                     let Some(first) = first else { return };
                     let (submitted_at, deadline) = (first.waiter.submitted_at, first.deadline);
                     if let Some((batch, requests, bytes)) = self.pack(first, leadership.now()) {
-                        (in_flight_bytes, proposed_at) = (in_flight_bytes + bytes, Instant::now());
+                        in_flight_requests += requests;
+                        in_flight_bytes += bytes;
+                        // The time matters only if several entries are in flight.
+                        if !in_flight.is_empty() {
+                            proposed_at = Instant::now();
+                        }
                         self.queue.in_flight_since.lock().push_back(submitted_at);
                         // Boxed, because the queue moves its futures several times.
                         let proposal = Box::pin(propose(leadership, forwarded, batch, deadline, &failed));
@@ -265,17 +274,14 @@ impl Proposer {
     }
 
     /// Waits until the next batch is due, and returns its first request. Cancel safe.
-    async fn wait_for_batch(&mut self, status: &MemberStatus, not_before: Option<Instant>) -> Option<Request> {
+    async fn wait_for_batch(&mut self, pipeline: Pipeline, not_before: Option<Instant>) -> Option<Request> {
         if self.carried.is_none() {
             self.carried = Some(self.requests.recv().await?);
         }
         if let Some(not_before) = not_before {
             sleep_until(not_before).await;
         }
-        // Only a sole voter delays entries. In a cluster, requests already accumulate during replication.
-        if status.is_ready() {
-            self.delay.wait(|| self.queue.backlog()).await;
-        }
+        self.delay.wait(pipeline, || self.queue.backlog()).await;
         self.carried.take()
     }
 
@@ -307,6 +313,13 @@ impl Proposer {
     }
 }
 
+/// Tells if a batch has waited since it got its time. Only then must the leader read the clock again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Age {
+    New,
+    Waited,
+}
+
 /// Proposes a batch and waits until this member has applied it. If that fails, sends the error to the clients.
 async fn propose(
     leadership: &Leadership,
@@ -315,7 +328,7 @@ async fn propose(
     deadline: Instant,
     failed: &IntCounter,
 ) {
-    match propose_until(leadership, forwarded, &batch, deadline).await {
+    match propose_until(leadership, forwarded, (&batch, Age::New), deadline).await {
         Ok(()) => {}
         Err(error) if may_concern_one_command(&error) => {
             Box::pin(propose_parts(leadership, forwarded, (batch, error), deadline, failed)).await;
@@ -339,7 +352,8 @@ async fn propose_parts(
     failed: &IntCounter,
 ) {
     let (mut refused, mut in_flight) = (vec![refused], FuturesUnordered::new());
-    let attempt = async |part: ProposalBatch| (propose_until(leadership, forwarded, &part, deadline).await, part);
+    let attempt =
+        async |part: ProposalBatch| (propose_until(leadership, forwarded, (&part, Age::Waited), deadline).await, part);
     loop {
         while in_flight.len() + 2 <= PARTS_IN_FLIGHT_MAX
             && let Some((batch, error)) = refused.pop()
@@ -372,14 +386,14 @@ fn fail(batch: &ProposalBatch, error: &ApiError, failed: &IntCounter) {
 async fn propose_until(
     leadership: &Leadership,
     forwarded: &ForwardedBatches,
-    batch: &ProposalBatch,
+    (batch, mut age): (&ProposalBatch, Age),
     deadline: Instant,
 ) -> Result<(), ApiError> {
     loop {
         let leader = *leadership.leader.borrow();
         let attempt = match leader {
             Some(leader) if leader == leadership.status.member_id => {
-                timeout_at(deadline, append(leadership, batch)).await
+                timeout_at(deadline, append(leadership, batch, age)).await
             }
             Some(leader) => timeout_at(deadline, Box::pin(forward(leadership, leader, forwarded, batch))).await,
             None if leadership.status.has_stopped() => return Err(ApiError::Stopped),
@@ -389,16 +403,26 @@ async fn propose_until(
             Attempt::Applied => return Ok(()),
             Attempt::Lost => Box::pin(leadership.wait_for_retry(deadline)).await?,
         }
+        age = Age::Waited;
     }
 }
 
 /// Appends a batch to the log if this member is the leader.
-async fn append(leadership: &Leadership, batch: &ProposalBatch) -> Result<Attempt, ApiError> {
-    let claim = leadership.admission.admit(batch, demand::combine(batch.demands())).await?;
+async fn append(leadership: &Leadership, batch: &ProposalBatch, age: Age) -> Result<Attempt, ApiError> {
+    let (claim, age) = {
+        let mut admission = pin!(leadership.admission.admit(batch, demand::combine(batch.demands())));
+        match admission.as_mut().now_or_never() {
+            Some(claim) => (claim?, age),
+            None => (admission.await?, Age::Waited),
+        }
+    };
     let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
     // A batch that has waited for an election would look like the work of a clock that is behind.
-    let now = leadership.now();
-    let batch = if batch.time().is_some_and(|time| time.is_stale(now)) { batch.dated(now) } else { batch.clone() };
+    let now = (age == Age::Waited).then(|| leadership.now());
+    let batch = match batch.time().zip(now) {
+        Some((time, now)) if time.is_stale(now) => batch.dated(now),
+        _ => batch.clone(),
+    };
     batch.set_claim(claim);
     leadership.raft.client_write_ff(batch, Some(responder)).await.map_err(|_| ApiError::Stopped)?;
     match response.await.map_err(|_| ApiError::Stopped)? {
@@ -419,7 +443,8 @@ async fn forward(
 ) -> Result<Attempt, ApiError> {
     let term = leadership.status.term();
     let wait = forwarded.add(batch.clone(), term);
-    let request = control_request::Request::Forward(ForwardRequest { term, batch: batch.encoded().clone() });
+    let request = ForwardRequest { term, batch: batch.encoded().clone(), from: leadership.status.member_id };
+    let request = control_request::Request::Forward(request);
     let failed = async {
         match leadership.peers.get(leader).call_within(Duration::MAX, request).await {
             Ok(control_response::Response::Refusal(refusal)) => read_refusal(&refusal),

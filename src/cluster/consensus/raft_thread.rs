@@ -20,6 +20,7 @@ use tokio::{
 };
 
 use super::{
+    batch::DecodedBudget,
     demand::claim_unapplied,
     error::ConsensusError,
     leadership::{Leadership, log_survey::LogSurvey},
@@ -33,7 +34,7 @@ use super::{
     proposer::{ProposalQueue, forwarding::ForwardedBatches, proposal_queue},
     read_index::{self, ReadIndexQueue},
     state_machine::{
-        RaftHandle, StateMachine, disk_thread::DiskThread, snapshot::IncomingName, snapshot_receiver::SnapshotReceiver,
+        RaftHandle, StateMachine, disk_thread::DiskThread, snapshot::IncomingName, snapshot_queue::SnapshotQueue,
     },
     types::{TypeConfig, is_sole_voter, saved_bytes},
 };
@@ -42,7 +43,7 @@ use crate::{
     store::{
         apply::Applier,
         disk::Disk,
-        members::{Members, NewMember},
+        members::{Feature, Members, NewMember},
         mvcc::{LogPosition, Store},
         wal::{self, Wal, WalError},
     },
@@ -111,7 +112,8 @@ pub(super) struct Member {
     pub(super) read_indexes: ReadIndexQueue,
     pub(super) status: Arc<MemberStatus>,
     pub(super) log: LogStore,
-    pub(super) snapshots: Arc<Mutex<SnapshotReceiver>>,
+    pub(super) decoded: DecodedBudget,
+    pub(super) snapshots: Arc<Mutex<SnapshotQueue>>,
     pub(super) leadership: Arc<Leadership>,
     /// Term in which this member is the leader and has a quorum.
     pub(super) led_term: watch::Receiver<Option<u64>>,
@@ -149,7 +151,7 @@ pub(super) async fn start(
 
 fn run_thread(parts: Parts, applier: Applier, started: oneshot::Sender<Member>) -> Result<(), ConsensusError> {
     let disk_thread = DiskThread::start().map_err(ConsensusError::Thread)?;
-    let log = open_log(&parts, disk_thread, DiskThread::start_background().map_err(ConsensusError::Thread)?)?;
+    let log = open_log(&parts, &applier, disk_thread, DiskThread::start_background().map_err(ConsensusError::Thread)?)?;
     let runtime = Builder::new_current_thread().enable_time().build().map_err(ConsensusError::Thread)?;
     let result = runtime.block_on(run(parts, applier, log.clone(), started));
     // Ends all remaining tasks, including the apply loop, before the log is closed.
@@ -215,7 +217,7 @@ pub(super) async fn run(
         reconfiguring: Mutex::default(),
         crashed: Default::default(),
     });
-    let snapshots = Arc::new(Mutex::new(SnapshotReceiver::new(disk, store.clone())));
+    let snapshots = Arc::new(Mutex::new(SnapshotQueue::new(disk, store.clone())));
     let tasks = Tasks { members, raft, log, snapshots, store, status, metrics, leadership, forwarded };
     Box::pin(tasks.run(&options, started)).await
 }
@@ -248,6 +250,7 @@ impl Identity {
 
 pub(super) fn open_log(
     parts: &Parts,
+    applier: &Applier,
     disk_thread: DiskThread,
     snapshot_thread: DiskThread,
 ) -> Result<LogStore, ConsensusError> {
@@ -279,6 +282,8 @@ pub(super) fn open_log(
         let dir = options.wal_dir.display();
         return Err(ConsensusError::Raft(format!("the log in {dir} belongs to another member or cluster")));
     }
+    let members = Arc::clone(applier.members());
+    wal.reuse_segments_if(Box::new(move || members.allows(Feature::StampedSegments)));
     if let Some(torn) = &recovered.repaired {
         tracing::warn!(
             segment = %torn.path.display(),
@@ -287,8 +292,12 @@ pub(super) fn open_log(
             "truncated an incomplete record at the end of the log"
         );
     }
-    let store = store.clone();
-    let durable = DurableLog::new(Box::new(move |index| store.set_durable_log_index(index)));
+    let status = Arc::new(MemberStatus::new(options.member_id));
+    let (store, published) = (store.clone(), status.durable.clone());
+    let durable = DurableLog::new(Box::new(move |index| {
+        store.set_durable_log_index(index);
+        published.send_replace(index);
+    }));
     let kept = options.snapshot_catchup_entries;
     let kept_entries = Some(kept..kept + options.snapshot_count.max(PURGE_BATCH_ENTRIES));
     let replication = ReplicationOptions {
@@ -298,7 +307,6 @@ pub(super) fn open_log(
         segment_bytes: options.wal_segment_bytes,
         memory,
     };
-    let status = Arc::new(MemberStatus::new(options.member_id));
     LogStore::new(wal, recovered, applied, durable, replication, status, metrics.clone())
 }
 
@@ -344,7 +352,7 @@ struct Tasks {
     store: Store,
     status: Arc<MemberStatus>,
     metrics: Metrics,
-    snapshots: Arc<Mutex<SnapshotReceiver>>,
+    snapshots: Arc<Mutex<SnapshotQueue>>,
     leadership: Arc<Leadership>,
     forwarded: ForwardedBatches,
 }
@@ -367,6 +375,7 @@ impl Tasks {
                 read_indexes,
                 status: Arc::clone(&self.status),
                 log: self.log.clone(),
+                decoded: DecodedBudget::default(),
                 snapshots: Arc::clone(&self.snapshots),
                 leadership: Arc::clone(&self.leadership),
                 led_term,

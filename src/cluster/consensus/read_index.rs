@@ -10,9 +10,16 @@ use tokio::{
 };
 
 use super::{
-    leadership::Leadership, proposer::RESPONSE_GRACE, read_quorum, state_machine::RaftHandle, types::position_of,
+    leadership::Leadership,
+    proposer::RESPONSE_GRACE,
+    read_quorum,
+    state_machine::RaftHandle,
+    types::{LogId, position_of},
 };
-use crate::base::{error::ApiError, metrics::Metrics, proto::peerpb::control_response::Response};
+use crate::{
+    base::{error::ApiError, metrics::Metrics, proto::peerpb::control_response::Response},
+    store::mvcc::LogPosition,
+};
 
 /// Maximum number of reads that wait for a read index.
 const QUEUE_READERS_MAX: usize = 65_536;
@@ -89,7 +96,15 @@ async fn read_index(leadership: &Leadership, follower: &mut u64, deadline: Insta
         };
         match timeout_at(deadline, attempt).await.map_err(|_| leadership.timeout_error())? {
             Ok(index) if index <= leadership.status.applied() => return Ok(()),
-            Ok(index) => return wait_until_applied(&leadership.raft, index, deadline).await,
+            Ok(index) => {
+                // The entry at an announced index can be lost with its term.
+                let term = leadership.status.term();
+                let is_over = move |applied: LogPosition| applied.index >= index || applied.term > term;
+                wait_for_apply(&leadership.raft, is_over, deadline).await?;
+                if index <= leadership.status.applied() {
+                    return Ok(());
+                }
+            }
             Err(ApiError::NotLeader) => leadership.wait_for_retry(deadline).await?,
             Err(error) => return Err(error),
         }
@@ -103,6 +118,7 @@ pub(super) async fn confirm(leadership: &Leadership) -> Result<u64, ApiError> {
     }
     // From now on, the responses to earlier heartbeats do not count.
     leadership.status.confirmations.fetch_add(1, Ordering::SeqCst);
+    let released = leadership.status.released();
     // The library would wait for its lease if the other voters are removed before they respond.
     let change = membership_change(&leadership.raft);
     let confirmation = tokio::select! {
@@ -111,7 +127,7 @@ pub(super) async fn confirm(leadership: &Leadership) -> Result<u64, ApiError> {
         () = change => return Err(ApiError::NotLeader),
     };
     match confirmation {
-        Ok(linearizer) => Ok(position_of(linearizer.read_log_id().log_id()).index),
+        Ok(linearizer) => Ok(position_of(linearizer.read_log_id().log_id()).max(released).index),
         Err(RaftError::Fatal(_)) => Err(ApiError::Stopped),
         Err(RaftError::APIError(_)) => Err(ApiError::NotLeader),
     }
@@ -132,11 +148,15 @@ fn membership_change(raft: &RaftHandle) -> impl Future<Output = ()> + use<> {
     }
 }
 
-/// Waits until this member has applied the entry at `index`.
-pub(super) async fn wait_until_applied(raft: &RaftHandle, index: u64, deadline: Instant) -> Result<(), ApiError> {
-    // The library counts entries from 0, the log from 1.
+/// Waits until the position of the last applied entry meets a condition.
+pub(super) async fn wait_for_apply(
+    raft: &RaftHandle,
+    is_met: impl Fn(LogPosition) -> bool + Send,
+    deadline: Instant,
+) -> Result<(), ApiError> {
     let wait = raft.wait(Some(deadline.saturating_duration_since(Instant::now())));
-    match wait.applied_index_at_least(index.checked_sub(1), "entry of the read index").await {
+    let applied = |last: Option<LogId>| last.as_ref().map(position_of).unwrap_or_default();
+    match wait.metrics(move |metrics| is_met(applied(metrics.last_applied)), "entry of the read index").await {
         Ok(_) => Ok(()),
         Err(WaitError::Timeout(..)) => Err(ApiError::TimeoutWaitApplied),
         Err(WaitError::ShuttingDown) => Err(ApiError::Stopped),

@@ -93,7 +93,7 @@ impl Consensus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::consensus::types::{ProposalBatch, log_id_of};
+    use crate::cluster::consensus::{batch::ProposalBatch, types::log_id_of};
 
     fn log(term: u64, indexes: std::ops::RangeInclusive<u64>) -> EntryCache {
         let mut cache = EntryCache::default();

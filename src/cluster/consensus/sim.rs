@@ -80,7 +80,7 @@ impl Consensus {
         let (request_bytes_max, members) = (options.request_bytes_max, Arc::clone(applier.members()));
         let state = applier.state().clone();
         let parts = Parts { options, transport, disk, store: store.clone(), metrics };
-        let log = raft_thread::open_log(&parts, DiskThread::default(), DiskThread::default())?;
+        let log = raft_thread::open_log(&parts, &applier, DiskThread::default(), DiskThread::default())?;
         let log_disk = LogDisk { power: log_disk.power.child_token(), ..log_disk };
         let (power, sync_time) = (log_disk.power.clone(), *log_disk.sync_time.borrow());
         let writing = spawn(log_disk.run(log.clone(), log.intercept()));
@@ -105,6 +105,11 @@ impl Consensus {
     /// Reports a full disk with this many bytes left in the log. `None` ends the fault.
     pub(crate) fn set_disk_full(&self, free_bytes: Option<u64>) {
         self.space().simulate_full_log(free_bytes);
+    }
+
+    /// Makes read indexes ignore the syncs that this member announces. Used to test the checks of the simulation.
+    pub(crate) fn forget_announcements(&self) {
+        self.inner.member.status.forgets_announcements.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Returns true if, as far as this member knows, its own disk and those of the other voters allow new data.

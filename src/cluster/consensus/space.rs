@@ -21,13 +21,13 @@ impl Consensus {
 
     /// Claims the space of the leader's entries. Returns the number of entries that this member can take.
     pub(super) async fn claim_entries(&self, entries: &[Entry]) -> usize {
-        let Member { log, leadership, .. } = &self.inner.member;
+        let Member { log, leadership, decoded, .. } = &self.inner.member;
         for (count, entry) in entries.iter().enumerate() {
             let Payload::Normal(batch) = &entry.payload else { continue };
             if log.has_taken(&entry.log_id) {
                 continue;
             }
-            let claim = match claim_logged(&self.inner.state, batch) {
+            let claim = match batch.inspect(decoded, |commands| claim_logged(&self.inner.state, batch, commands)) {
                 Ok(claim) => claim,
                 Err(error) => {
                     tracing::warn!(%error, "rejected an invalid append request");

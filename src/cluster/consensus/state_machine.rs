@@ -6,7 +6,9 @@
 pub(super) mod disk_thread;
 mod replay_pace;
 pub(super) mod snapshot;
-pub(super) mod snapshot_receiver;
+mod snapshot_compression;
+pub(super) mod snapshot_queue;
+mod snapshot_receiver;
 pub(super) mod snapshot_sender;
 
 use std::{io, sync::Arc, time::Duration};
@@ -24,12 +26,13 @@ use self::{
 };
 use super::{
     apply_memory::reserve_for_apply,
+    batch::{ProposalBatch, Waiter},
     log::log_store::LogStore,
     member_status::MemberStatus,
     proposer::{forwarding::ForwardedBatches, wakeups},
     types::{
-        Entry, LogId, Membership, Payload, ProposalBatch, SnapshotMeta, StoredMembership, TypeConfig, Waiter,
-        log_id_of, membership_write, position_of,
+        Entry, LogId, Membership, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id_of, membership_write,
+        position_of,
     },
 };
 use crate::{
@@ -100,7 +103,7 @@ impl StateMachine {
         let has_waiters = waiting.is_some_and(ProposalBatch::has_waiters);
         let commands = match &entry.payload {
             Payload::Normal(batch) => batch
-                .commands()
+                .take_commands()
                 .map_err(|error| io::Error::other(format!("failed to decode log entry {}: {error}", position.index)))?,
             Payload::Blank => Vec::new(),
             Payload::Membership(membership) => {

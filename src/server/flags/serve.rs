@@ -127,7 +127,8 @@ pub(crate) struct ServeFlags<const LAZY: bool = true> {
     #[arg(long, alias = "experimental-snapshot-catchup-entries", value_name = "ENTRIES", default_value_t = 5_000)]
     pub(super) snapshot_catchup_entries: u64,
 
-    /// Number of purged log segments that are kept; 0 keeps all.
+    /// Maximum number of purged log segments that are kept for reuse. Segments in use do not count. 0 keeps all, and
+    /// reuses none.
     #[arg(long, value_name = "SEGMENTS", default_value_t = 5)]
     pub(super) max_wals: usize,
 

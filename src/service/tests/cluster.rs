@@ -56,6 +56,7 @@ pub(super) enum Defect {
     VotesNotSynced,
     ReadsWithoutReadIndex,
     TermsNotCompared,
+    AnnouncementsNotCovered,
     UnknownOutcomesRepeated,
     LeasesByWallClock,
 }
@@ -350,6 +351,9 @@ impl Cluster {
         let consensus = Consensus::start_simulated(options, transport, disks, engine, metrics.clone(), &pause)
             .await
             .expect("I4: the log matches the backend file");
+        if self.defect == Some(Defect::AnnouncementsNotCovered) {
+            consensus.forget_announcements();
+        }
         let services = Services::new(&config, state.clone(), consensus.clone(), link, &metrics);
         self.extension.iter().for_each(|extension| extension.start(&services, &metrics, &power));
 

@@ -233,14 +233,18 @@ impl Cluster {
         self.crash(victim).await;
         self.expect_writes(&self.members(), Duration::ZERO, "a crash").await;
         self.run_for(Duration::from_millis(1)).await;
-        let has_lease = self.current_leader().await.state.lessor.contains(lease);
+        let members = self.members();
         let deletions = self.deletions.lock();
         let deleted = || deletions.iter().filter(|(key, _)| key.starts_with(&prefix));
         let count = deleted().count() as u64;
         assert!([0, keys].contains(&count), "I15: {count} of {keys} keys are deleted");
-        assert!(!is_revocation || count == 0 || !has_lease, "I15: a lease has outlived its keys");
         let revisions: BTreeSet<_> = deleted().map(|(_, deletion)| deletion.revision).collect();
         assert!(revisions.len() <= 1, "I15: one request has deleted keys at the revisions {revisions:?}");
+        // A follower may apply the deletion before the leader does, so each member is judged by its own revision.
+        for member in members.iter().filter(|_| is_revocation) {
+            let has_keys = revisions.first().is_none_or(|deleted_at| member.state.store.revision() < *deleted_at);
+            assert_eq!(member.state.lessor.contains(lease), has_keys, "I15: a lease and its keys have ended apart");
+        }
     }
 
     /// Revokes leases whose keys take several election timeouts to delete.

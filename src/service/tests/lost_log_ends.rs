@@ -152,7 +152,7 @@ fn another_entry_at_the_same_position_stops_a_follower() {
                 vote: Some(peerpb::Vote { term, candidate, committed: true }),
                 previous: Some(peerpb::Position { term: end.term, index: index - 1 }),
                 entries: vec![peerpb::Entry { term, kind: 2, ..Default::default() }],
-                committed: None,
+                ..Default::default()
             };
             let send = |samples| follower.consensus.replicate(samples, stream::iter([request.clone()]).boxed());
             let mut samples = Vec::new();

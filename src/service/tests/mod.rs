@@ -12,6 +12,7 @@ mod clients;
 pub(crate) mod clock;
 pub(crate) mod cluster;
 mod differences;
+mod early_commits;
 mod episodes;
 mod features;
 mod followers;

@@ -174,12 +174,15 @@ fn the_checks_detect_deliberate_defects() {
         (Defect::VotesNotSynced, "I5"),
         (Defect::ReadsWithoutReadIndex, "stale read"),
         (Defect::TermsNotCompared, "stale read"),
+        (Defect::AnnouncementsNotCovered, "stale read"),
         (Defect::UnknownOutcomesRepeated, "written twice"),
         (Defect::LeasesByWallClock, "I7"),
     ] {
         let detects = |seed: &u64| {
             let attempt = || match defect {
-                Defect::TermsNotCompared => simulate(*seed, super::reads::run(Some(defect))),
+                Defect::TermsNotCompared | Defect::AnnouncementsNotCovered => {
+                    simulate(*seed, super::reads::run(Some(defect)))
+                }
                 _ => _ = simulate(*seed, run(Some(defect))),
             };
             let Err(panic) = catch_unwind(attempt) else { return false };

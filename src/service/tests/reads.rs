@@ -44,6 +44,10 @@ pub(super) async fn run(defect: Option<Defect>) {
     for _ in 0..FAULTS_PER_RUN {
         let (leader, other) = (cluster.settle().await.id, cluster.random_id());
         cluster.network.lock().delays.insert(cluster.random_id(), Duration::from_millis(fastrand::u64(..80)));
+        // A slow disk on the third member makes a follower commit long before the leader.
+        let slow = cluster.member(cluster.random_id()).unwrap();
+        slow.sync_time.send_replace(Duration::from_millis(fastrand::u64(1..200)));
+        drop(slow);
         load(10).await;
         if fastrand::u8(..3) == 0 {
             cluster.crash(leader).await;

@@ -369,7 +369,7 @@ fn a_watch_on_a_member_that_is_behind_reports_nothing_before_its_start() {
 fn the_leader_refuses_an_unknown_command() {
     scenario(3, async |_, leader, _| {
         let batch = CommandBatch { commands: vec![Default::default()], id: 1 }.encode_to_vec().into();
-        let request = Request::Forward(peerpb::ForwardRequest { term: leader.consensus.term(), batch });
+        let request = Request::Forward(peerpb::ForwardRequest { term: leader.consensus.term(), batch, from: 0 });
         assert_eq!(leader.consensus.receive_control(request).await, Err(ApiError::UnknownMethod));
     });
 }

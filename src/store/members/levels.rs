@@ -6,7 +6,7 @@ use super::Members;
 use crate::store::mvcc::{BucketWrite, LogPosition, buckets};
 
 /// Highest feature level of this version. A cluster uses a level only after all members support it.
-pub(crate) const FEATURE_LEVEL: u64 = 12;
+pub(crate) const FEATURE_LEVEL: u64 = 13;
 
 /// Feature level of the previous release. Every peer must support it, and a store rises to it before it takes a write.
 pub(crate) const FEATURE_LEVEL_MIN: u64 = 10;
@@ -34,6 +34,10 @@ pub(crate) enum Feature {
     ClusterTime,
     /// The steps `copy` and `move`, and the condition `unchanged_since`.
     Copies,
+    /// A follower of three voters commits the writes that it has forwarded.
+    EarlyCommits,
+    /// Segments of the log with a stamp in each sector.
+    StampedSegments,
 }
 
 impl Feature {
@@ -48,6 +52,7 @@ impl Feature {
             Feature::Compression => 10,
             Feature::Beginnings => 11,
             Feature::ClusterTime | Feature::Copies => 12,
+            Feature::EarlyCommits | Feature::StampedSegments => 13,
         }
     }
 }

@@ -268,7 +268,9 @@ impl SpaceAccount {
     }
 
     fn add_claim(self: &Arc<Self>, Demand { work, effect }: Demand, payload_bytes: u64, is_expected: bool) -> Claim {
-        let log_bytes = payload_bytes + ENTRY_OVERHEAD_BYTES;
+        let record_bytes = payload_bytes + ENTRY_OVERHEAD_BYTES;
+        // A stamped segment adds 8 bytes to each 504.
+        let log_bytes = record_bytes + record_bytes.div_ceil(63);
         let Ledgers { data, log, .. } = &mut *self.ledgers.lock();
         if is_expected {
             data.expected.add(effect);

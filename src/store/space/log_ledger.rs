@@ -67,6 +67,16 @@ impl LogLedger {
         }
     }
 
+    /// Returns false if the claims fit only into the current segment. Otherwise, later claims can no longer count on more
+    /// of it than any next segment has.
+    pub(crate) fn try_leave_current(&mut self) -> bool {
+        let may_leave = self.free_bytes.min(self.needed_bytes()) <= self.prepared_bytes.max(self.least_bytes);
+        if may_leave {
+            self.free_bytes = self.free_bytes.min(self.least_bytes);
+        }
+        may_leave
+    }
+
     /// Lowers the size of the next segment as far as the claims allow, and returns it.
     pub(crate) fn release_prepared(&mut self) -> u64 {
         self.prepared_bytes = self.prepared_bytes.min(self.least_bytes.max(self.needed_bytes()));

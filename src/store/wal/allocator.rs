@@ -8,6 +8,8 @@
 //! needs the segment earlier, it waits only for the current piece. The rest of the segment is then reserved, but not
 //! filled with zeros.
 //!
+//! While the log reuses stamped segments, the prepared one stays in reserve, and gets no more zeros.
+//!
 //! On a full disk, a purged segment becomes the next one. If it were removed, another program could take its space.
 //!
 //! The thread runs at normal priority, because the log may wait for it.
@@ -25,13 +27,14 @@ use super::{
     error::{WalError, io_error},
     queue::AppendQueue,
     segment::{
-        SegmentName, create_temporary, discard_temporary, first_bytes, next_bytes, reserve, reuse, temporary_path,
+        PreparedSegment, SegmentName, create_temporary, discard_temporary, first_bytes, next_bytes, remove_backup,
+        reuse_with_zeros, temporary_path,
     },
 };
 use crate::{
     base::sync::{Condvar, Mutex, MutexGuard},
     store::{
-        disk::{Disk, File, OpenMode, ZEROS_BYTES_MAX, write_zeros},
+        disk::{Disk, OpenMode, ZEROS_BYTES_MAX, write_zeros},
         space::{Fullness, SpaceAccount},
     },
 };
@@ -42,33 +45,10 @@ const ALLOCATION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const ZEROS_PER_LOG_BYTE: u64 = 2;
 /// After a start late in a segment, the zeros come at most this many times as fast.
 const CATCH_UP_FACTOR_MAX: u64 = 4;
-/// For a write of this size, the zeros would take the volume longer than the metadata that they save.
-pub(super) const LARGE_WRITE_BYTES_MIN: u64 = if cfg!(test) { 6 << 20 } else { 128 << 10 };
+/// For a write of this size, the zeros would cost more than the metadata that they save.
+pub(super) const LARGE_WRITE_BYTES_MIN: u64 = if cfg!(test) { 6 << 20 } else { 32 << 10 };
 /// Granularity in which zeros are requested, in bytes.
 const ZEROS_STEP_BYTES: u64 = 1 << 20;
-
-/// A preallocated file for the next segment. It reads as zeros.
-#[derive(Debug)]
-pub(super) struct PreparedSegment {
-    pub(super) path: PathBuf,
-    pub(super) file: Box<dyn File>,
-    pub(super) bytes: u64,
-    /// End of the durably written zeros. The space after it is only reserved.
-    pub(super) zeros_end: u64,
-}
-
-impl PreparedSegment {
-    /// Reserves space up to a size of `bytes`. The activation of the segment makes that size durable.
-    fn enlarge(&mut self, bytes: u64) -> Result<(), WalError> {
-        if let Err(error) = reserve(self.file.as_ref(), &self.path, self.bytes, bytes) {
-            // A failed reservation may keep a part of the space.
-            self.file.set_len(self.bytes).map_err(io_error(&self.path, "cutting a prepared segment"))?;
-            return Err(error);
-        }
-        self.bytes = self.bytes.max(bytes);
-        Ok(())
-    }
-}
 
 /// Handle to the allocator's thread. A failed removal stops the log. On a full disk, the thread tries to create the
 /// next segment until there is space, and meanwhile continues to remove segments.
@@ -380,16 +360,14 @@ impl Worker {
         };
         let reused = names.iter().filter(|_| is_full).find(is_long);
         for name in names {
-            let (path, backup) = (name.path(&self.dir), name.backup_path(&self.dir));
+            let path = name.path(&self.dir);
             let removed = if reused == Some(name) { disk.rename(&path, &temporary) } else { disk.remove(&path) };
             removed.map_err(io_error(&path, "removing a purged segment"))?;
-            if disk.exists(&backup).map_err(io_error(&backup, "looking for the copy of a torn segment"))? {
-                disk.remove(&backup).map_err(io_error(&backup, "removing the copy of a torn segment"))?;
-            }
+            remove_backup(disk, &self.dir, *name)?;
         }
         // The old name must be durably gone before the content changes.
         disk.sync_dir(&self.dir).map_err(io_error(&self.dir, "syncing the directory"))?;
-        match reused.map(|_| reuse(disk, &temporary, self.least_bytes)) {
+        match reused.map(|_| reuse_with_zeros(disk, &temporary, self.least_bytes)) {
             Some(Ok((file, bytes))) => {
                 self.file_number = 1 - self.file_number;
                 self.finish(PreparedSegment { path: temporary, file, bytes, zeros_end: bytes });

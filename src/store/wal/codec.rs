@@ -27,6 +27,20 @@ const HARD_STATE: u64 = 3;
 const CHECKSUM: u64 = 4;
 const PURGE: u64 = 5;
 const TRUNCATE: u64 = 6;
+const STAMPS: u64 = 7;
+
+/// The last bytes of each sector of a stamped segment.
+pub(super) type Stamp = [u8; 8];
+
+/// Content of the third record of a stamped segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stamps {
+    /// Number of the segment. If a disk loses the first write to a reused file, the former segment's record is there.
+    pub(super) sequence: u64,
+    pub(super) own: Stamp,
+    /// Stamp of the purged segment whose file this one reuses.
+    pub(super) former: Option<Stamp>,
+}
 
 /// An encoder that appends frames to a buffer and maintains the rolling checksum.
 #[derive(Debug)]
@@ -60,7 +74,16 @@ impl Encoder {
         self.frame(out, METADATA, metadata);
     }
 
-    /// Appends a log record. The first two records of a segment have their own methods.
+    /// Appends the third record of a stamped segment.
+    pub(super) fn stamps(&mut self, out: &mut Vec<u8>, Stamps { sequence, own, former }: Stamps) {
+        let stamps = [own, former.unwrap_or_default()];
+        self.fields.clear();
+        put_number(&mut self.fields, 5, sequence);
+        put_length(&mut self.fields, 6, size_of_val(&stamps));
+        self.frame(out, STAMPS, stamps.as_flattened());
+    }
+
+    /// Appends a log record. The initial records of a segment have their own methods.
     pub(super) fn record(&mut self, out: &mut Vec<u8>, record: &LogRecord) {
         self.fields.clear();
         match record {
@@ -145,6 +168,7 @@ pub(super) struct Fault(pub(super) &'static str);
 pub(super) enum Decoded {
     Checksum,
     Metadata(Bytes),
+    Stamps(Stamps),
     Record(LogRecord),
 }
 
@@ -221,6 +245,16 @@ pub(super) fn read_unverified(bytes: &[u8], offset: usize) -> Result<Option<Unve
     Ok(Some(UnverifiedFrame { entry_index: entry_index(), next }))
 }
 
+/// Returns the stamps that the third record of a segment names, without verifying any checksum.
+pub(super) fn find_stamps(bytes: &[u8]) -> Option<Stamps> {
+    let after = |offset| Some(read_unverified(bytes, offset).ok()??.next);
+    let (envelope, _) = split_frame(bytes, after(after(0)?)?).ok()??;
+    let mut fields = Fields(envelope);
+    fields.number(1).ok().filter(|kind| *kind == STAMPS)?;
+    fields.number(2).ok()?;
+    Fields(fields.bytes(3).ok()?).stamps().ok()
+}
+
 /// Decodes a length field. Returns the lengths of the envelope and of the padding, in bytes.
 pub(super) fn frame_length(header: [u8; FRAME_HEADER_BYTES]) -> Result<(usize, usize), Fault> {
     let header = u64::from_le_bytes(header);
@@ -268,6 +302,7 @@ fn decode_data(kind: u64, data: &[u8]) -> Result<Decoded, Fault> {
         HARD_STATE => Decoded::Record(LogRecord::HardState(Bytes::copy_from_slice(fields.bytes(2)?))),
         PURGE => Decoded::Record(LogRecord::Purge { index: fields.number(1)?, term: fields.number(2)? }),
         TRUNCATE => Decoded::Record(LogRecord::Truncate { last_index: fields.number(1)? }),
+        STAMPS => Decoded::Stamps(fields.stamps()?),
         _ => return Err(Fault("the type of the record is unknown")),
     };
     if !fields.0.is_empty() {
@@ -313,6 +348,14 @@ impl<'a> Fields<'a> {
         let (bytes, rest) = self.0.split_at_checked(length).ok_or(RAN_OUT)?;
         self.0 = rest;
         Ok(bytes)
+    }
+
+    fn stamps(&mut self) -> Result<Stamps, Fault> {
+        let sequence = self.number(5)?;
+        let (&[own, former], []) = self.bytes(6)?.as_chunks::<8>() else {
+            return Err(Fault("the stamps have a wrong length"));
+        };
+        Ok(Stamps { sequence, own, former: Some(former).filter(|former| *former != [0; 8]) })
     }
 
     fn length(&mut self, field: u8) -> Result<usize, Fault> {
@@ -464,6 +507,7 @@ mod tests {
         fn any_bytes_decode_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64), crc: u32) {
             let _ = decode_frame(&bytes, 0, crc);
             could_begin_envelope(&bytes, bytes.len());
+            find_stamps(&bytes);
             decode_envelope(&bytes, crc).ok();
             for kind in 0..8 {
                 decode_data(kind, &bytes).ok();

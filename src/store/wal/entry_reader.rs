@@ -38,7 +38,7 @@ impl EntryReader {
             let Some(found) = self.find(next) else { break };
             let (extent, next_index) = found;
             let read = match self.read_extent(&extent, next..next_index.min(range.end)) {
-                // The segment was removed after the position was looked up.
+                // The segment was removed or reused after the position was looked up.
                 Err(_) if self.find(next) != Some(found) => break,
                 read => read?,
             };
@@ -87,12 +87,12 @@ impl EntryReader {
         let path = position.segment.path(&self.dir);
         let damaged = |offset: usize, what: String| WalError::Damaged {
             path: path.clone(),
-            offset: position.begin + offset as u64,
+            offset: position.layout.file_offset(position.begin + offset as u64),
             what,
         };
         let file = self.disk.open(&path, OpenMode::Read).map_err(io_error(&path, "opening a segment"))?;
-        let mut bytes = vec![0; (position.end - position.begin) as usize];
-        file.read_exact_at(&mut bytes, position.begin).map_err(io_error(&path, "reading a segment"))?;
+        let read = position.layout.read(position.begin..position.end, |bytes, at| file.read_exact_at(bytes, at));
+        let bytes = read.map_err(io_error(&path, "reading a segment"))?;
         let (mut offset, mut crc, mut entries) = (0, position.crc, Vec::new());
         // Later records of the extent may still be on their way to the disk.
         while range.start + (entries.len() as u64) < range.end

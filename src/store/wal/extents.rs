@@ -6,6 +6,7 @@
 use std::{collections::VecDeque, ops::Range};
 
 use super::{
+    layout::Layout,
     record::{LogEntry, LogRecord},
     segment::SegmentName,
 };
@@ -25,6 +26,7 @@ pub(super) struct Extent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordPosition {
     pub(super) segment: SegmentName,
+    pub(super) layout: Layout,
     /// Offset of the first record, in bytes.
     pub(super) begin: u64,
     /// Offset after the last record, in bytes.
@@ -208,7 +210,7 @@ mod tests {
     use super::*;
 
     fn position(sequence: u64, begin: u64, end: u64) -> RecordPosition {
-        RecordPosition { segment: SegmentName { sequence, first_index: 0 }, begin, end, crc: 0 }
+        RecordPosition { segment: SegmentName { sequence, first_index: 0 }, layout: Layout::Plain, begin, end, crc: 0 }
     }
 
     fn add(extents: &mut Extents, index: u64, position: RecordPosition) {

@@ -19,7 +19,7 @@ use super::{
     record::{LogEntry, LogRecord},
     segment::{self, SegmentHeader},
     torn::used_bytes,
-    writer::{self, ActiveSegment, Options, Writer},
+    writer::{self, ActiveSegment, MayStamp, Options, Writer},
     zeros_ahead::ZerosAhead,
 };
 use crate::{
@@ -50,7 +50,7 @@ pub(crate) struct Recovered {
 pub(crate) struct TornTail {
     /// The segment.
     pub(crate) path: PathBuf,
-    /// End of the valid records, in bytes.
+    /// File offset of the end of the valid records.
     pub(crate) offset: u64,
     /// Copy of the segment from before the repair.
     pub(crate) backup: PathBuf,
@@ -60,7 +60,7 @@ pub(crate) struct TornTail {
 /// all queued records and then stops the thread.
 pub(crate) struct Wal {
     queue: Arc<AppendQueue>,
-    writer: Arc<Mutex<Writer>>,
+    pub(super) writer: Arc<Mutex<Writer>>,
     space: Arc<SpaceAccount>,
     reader: EntryReader,
     thread: Option<JoinHandle<Result<(), WalError>>>,
@@ -158,13 +158,13 @@ impl Wal {
             repaired,
         };
         let queue = Arc::new(AppendQueue::new(options.queue_bytes_max));
-        let free_bytes = segment.reserved_end.saturating_sub(segment.offset);
+        let free_bytes = segment.free_bytes();
         let least_bytes = segment::first_bytes(options.segment_bytes);
         space.log(|log| {
             (log.free_bytes, log.least_bytes, log.segment_bytes) = (free_bytes, least_bytes, options.segment_bytes);
         });
         let account = Arc::clone(&space);
-        let sizes = (segment.offset..segment.bytes, options.segment_bytes);
+        let sizes = (segment.used_bytes()..segment.bytes, options.segment_bytes);
         let allocator = SegmentAllocator::start(disk.clone(), dir, sizes, queue.clone(), Arc::clone(&space))?;
         extents.mark_durable();
         let extents = Arc::new(Mutex::new(extents));
@@ -183,6 +183,8 @@ impl Wal {
             header,
             extents,
             buffer: Vec::new(),
+            stamped_buffer: Vec::new(),
+            may_stamp: Box::new(|| false),
         };
         writer.remove_purged();
         let writer = Arc::new(Mutex::new(writer));
@@ -195,6 +197,11 @@ impl Wal {
             .spawn(run)
             .map_err(io_error(dir, "starting a thread of the log"))?;
         Ok((Wal { queue, writer, space: account, reader, thread: Some(thread), _lock: lock }, recovered))
+    }
+
+    /// Lets the log stamp its new segments whenever `may_stamp` returns true, and reuse them after their purge.
+    pub(crate) fn reuse_segments_if(&self, may_stamp: MayStamp) {
+        self.writer.lock().may_stamp = may_stamp;
     }
 
     pub(crate) fn space(&self) -> Arc<SpaceAccount> {
@@ -284,24 +291,27 @@ fn resume(
     segment_bytes: u64,
 ) -> Result<(ActiveSegment, Option<TornTail>), WalError> {
     let path = last.name.path(dir);
-    let offset = last.valid_bytes as u64;
+    let (layout, offset) = (last.layout, last.valid_bytes as u64);
     let file = disk.open(&path, OpenMode::ReadWrite).map_err(io_error(&path, "opening a segment"))?;
-    let mut length = last.bytes.len() as u64;
+    let mut length = last.file_bytes;
     let mut repaired = None;
     if last.torn {
         let backup = last.name.backup_path(dir);
-        keep_copy(disk, dir, &backup, &*file, used_bytes(&last.bytes))?;
+        let used = layout.file_end(used_bytes(&last.bytes) as u64).min(length);
+        keep_copy(disk, dir, &backup, &*file, used as usize)?;
+        length = layout.file_offset(offset);
         // Truncate and reserve again instead of overwriting, so that no part of the torn record can be read later.
-        file.set_len(offset).map_err(io_error(&path, "cutting off a torn record"))?;
-        length = offset;
-        repaired = Some(TornTail { path: path.clone(), offset, backup });
+        file.set_len(length).map_err(io_error(&path, "cutting off a torn record"))?;
+        repaired = Some(TornTail { path: path.clone(), offset: length, backup });
     }
     // Write the last records again, so that the sync below includes them. If a sync failed in the earlier process, the
-    // kernel may return these bytes from its cache although they never reached the disk.
+    // kernel may return these bytes from its cache although they never reached the disk. This also completes the last stamp.
     let doubtful = last.valid_bytes.saturating_sub(writer::UNSYNCED_BYTES_MAX);
-    file.write_all_at(&last.bytes[doubtful..last.valid_bytes], doubtful as u64).map_err(io_error(&path, "writing"))?;
+    let records = (&last.bytes[doubtful..last.valid_bytes], doubtful as u64);
+    layout.write(&*file, records, 0, &mut Vec::new()).map_err(io_error(&path, "writing"))?;
+    length = length.max(layout.file_end(offset));
     // An existing segment keeps its size. `segment_bytes` applies to later ones.
-    let bytes = (last.bytes.len() as u64).max(segment::first_bytes(segment_bytes));
+    let bytes = last.file_bytes.max(segment::first_bytes(segment_bytes));
     let reserved_end = match segment::reserve(file.as_ref(), &path, length, bytes) {
         // Start even if the disk is full: the first record that does not fit waits for space.
         Err(error) if error.is_disk_full() => length,
@@ -311,7 +321,10 @@ fn resume(
     disk.sync_dir(dir).map_err(io_error(dir, "syncing the directory"))?;
     // Reserved space also reads as zeros, so a start assumes the usual case: that they were written.
     let zeros = ZerosAhead::new(reserved_end);
-    Ok((ActiveSegment { name: last.name, path, file, bytes, header_end: 0, offset, reserved_end, zeros }, repaired))
+    Ok((
+        ActiveSegment { name: last.name, path, file, layout, bytes, header_end: 0, offset, reserved_end, zeros },
+        repaired,
+    ))
 }
 
 /// Copies the first `length` bytes of a segment to `path`.

@@ -16,6 +16,7 @@ mod entry_reader;
 mod error;
 pub(crate) mod etcd_log;
 mod extents;
+mod layout;
 mod log;
 mod queue;
 mod reader;

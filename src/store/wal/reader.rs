@@ -13,9 +13,10 @@ use super::{
     codec::{Decoded, Fault, Frame, UnverifiedFrame, decode_frame, read_unverified},
     error::{WalError, io_error},
     extents::{Extents, RecordPosition, SavedBytes},
+    layout::Layout,
     record::{LogEntry, LogRecord},
     segment::{SegmentHeader, SegmentName},
-    torn::{is_torn, used_bytes},
+    torn::is_torn,
     window::Window,
 };
 use crate::store::disk::{Disk, OpenMode};
@@ -37,7 +38,9 @@ pub(super) struct Replay {
 #[derive(Debug)]
 pub(super) struct LastSegment {
     pub(super) name: SegmentName,
-    /// Contents of the file. Only the end is present: the last valid records that may be unsynced, and all after them.
+    pub(super) layout: Layout,
+    pub(super) file_bytes: u64,
+    /// Contents of the file, without stamps. Only the end is present: the last valid records that may be unsynced, and all after them.
     pub(super) bytes: Vec<u8>,
     /// End of the valid records.
     pub(super) valid_bytes: usize,
@@ -98,18 +101,17 @@ pub(super) fn replay(
 pub(super) fn last_entry(disk: &dyn Disk, dir: &Path, segments: &[SegmentName]) -> Result<Option<u64>, WalError> {
     let Some(last) = segments.last() else { return Ok(None) };
     let path = last.path(dir);
-    let mut window = Window::open(disk, &path)?;
+    let mut window = Window::open(disk, &path, last.sequence)?;
     window.read_up_to(window.bytes.len())?;
-    let bytes = window.bytes;
     let (mut offset, mut index) = (0, last.last_before());
     loop {
-        match read_unverified(&bytes, offset) {
+        match read_unverified(&window.bytes, offset) {
             Ok(Some(UnverifiedFrame { entry_index, next })) => {
                 // If the index of an entry is damaged, assume that it follows the previous entry.
                 index = entry_index.map_or(index.saturating_add(1), |entry| entry.unwrap_or(index));
                 offset = next;
             }
-            Ok(None) if used_bytes(&bytes) <= offset => return Ok(Some(index)),
+            Ok(None) if window.is_unused_from(offset) => return Ok(Some(index)),
             Ok(None) | Err(_) => return Ok(None),
         }
     }
@@ -124,7 +126,7 @@ pub(super) struct SegmentStart {
 }
 
 /// Reads the beginning of a segment, up to the first damaged record. The damage is reported later, when the whole
-/// segment is read.
+/// segment is read. The initial records end before the first stamp, so the layout does not matter.
 pub(super) fn read_start(disk: &dyn Disk, path: &Path) -> Result<SegmentStart, WalError> {
     let file = disk.open(path, OpenMode::Read).map_err(io_error(path, "opening a segment"))?;
     let length = file.len().map_err(io_error(path, "asking for the length of a segment"))?;
@@ -192,16 +194,18 @@ impl Reader {
         is_last: bool,
     ) -> Result<LastSegment, WalError> {
         let path = name.path(dir);
-        let mut window = Window::open(disk, &path)?;
+        let mut window = Window::open(disk, &path, name.sequence)?;
+        let layout = window.layout;
+        let damaged = |offset: usize, what| damaged(dir, name, layout.file_offset(offset as u64), what);
         let (mut offset, mut records) = (0, 0);
         let torn = loop {
             let fault = match decode_frame(&window.bytes, offset, self.crc) {
                 Ok(Some(Frame { record, crc, next })) => {
                     if let Decoded::Record(record) = &record {
                         let (begin, end) = (offset as u64, next as u64);
-                        self.extents.add(record, RecordPosition { segment: name, begin, end, crc: self.crc });
+                        self.extents.add(record, RecordPosition { segment: name, layout, begin, end, crc: self.crc });
                     }
-                    self.apply(name, records, record, crc).map_err(|what| damaged(dir, name, offset, what))?;
+                    self.apply(name, records, record, crc).map_err(|what| damaged(offset, what))?;
                     (offset, self.crc, records) = (next, crc, records + 1);
                     continue;
                 }
@@ -210,19 +214,19 @@ impl Reader {
                     window.advance(offset)?;
                     continue;
                 }
-                Ok(None) if used_bytes(&window.bytes) <= offset => break false,
+                Ok(None) if window.is_unused_from(offset) => break false,
                 Ok(None) => Fault("unexpected data after the last record"),
                 Err(fault) => fault,
             };
-            if is_last && records >= HEADER_RECORDS_MIN && is_torn(&window.bytes, offset) {
+            if is_last && records >= HEADER_RECORDS_MIN && is_torn(&window.bytes, offset, &window.sectors) {
                 break true;
             }
-            return Err(damaged(dir, name, offset, fault.0.into()));
+            return Err(damaged(offset, fault.0.into()));
         };
         if records < HEADER_RECORDS_MIN {
-            return Err(damaged(dir, name, offset, "the beginning of the segment is missing".into()));
+            return Err(damaged(offset, "the beginning of the segment is missing".into()));
         }
-        Ok(LastSegment { name, bytes: window.bytes, valid_bytes: offset, torn })
+        Ok(LastSegment { name, layout, file_bytes: window.file_bytes, bytes: window.bytes, valid_bytes: offset, torn })
     }
 
     /// Applies record `number` of a segment, counted from 0. `crc` is the checksum after it.
@@ -243,6 +247,7 @@ impl Reader {
                 self.header.metadata = metadata;
                 Ok(())
             }
+            (HEADER_RECORDS_MIN, Decoded::Stamps(_)) => Ok(()),
             (HEADER_RECORDS_MIN.., Decoded::Record(record)) => self.apply_record(record),
             _ => Err("unexpected record type".into()),
         }
@@ -297,6 +302,6 @@ const HEADER_RECORDS_MIN: usize = 2;
 /// Maximum number of bytes that are read to find the initial records of a segment.
 const START_BYTES_MAX: usize = 4096;
 
-fn damaged(dir: &Path, name: SegmentName, offset: usize, what: String) -> WalError {
-    WalError::Damaged { path: name.path(dir), offset: offset as u64, what }
+fn damaged(dir: &Path, name: SegmentName, offset: u64, what: String) -> WalError {
+    WalError::Damaged { path: name.path(dir), offset, what }
 }

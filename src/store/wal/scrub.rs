@@ -61,23 +61,20 @@ impl EntryReader {
 
     /// Verifies consecutive records. Returns the checksum after them.
     fn verify(&self, position: RecordPosition, is_uncached: bool) -> Result<u32, WalError> {
-        let path = position.segment.path(&self.dir);
+        let (path, layout) = (position.segment.path(&self.dir), position.layout);
         let damaged = |offset: u64, what: &str| WalError::Damaged { path: path.clone(), offset, what: what.into() };
         let file = self.disk.open(&path, OpenMode::Read).map_err(io_error(&path, "opening a segment"))?;
         let length = file.len().map_err(io_error(&path, "asking for the length of a segment"))?;
-        if length < position.end {
+        if length < layout.file_end(position.end) {
             return Err(damaged(length, "the segment is truncated"));
         }
         let (mut begin, mut crc, mut part_bytes) = (position.begin, position.crc, PART_BYTES);
         while begin < position.end {
             let left_bytes = (position.end - begin) as usize;
-            let mut part = vec![0; part_bytes.min(left_bytes)];
-            let read = if is_uncached {
-                file.read_uncached_at(&mut part, begin)
-            } else {
-                file.read_exact_at(&mut part, begin)
-            };
-            read.map_err(io_error(&path, "reading a segment"))?;
+            let read = layout.read(begin..begin + part_bytes.min(left_bytes) as u64, |bytes, at| {
+                if is_uncached { file.read_uncached_at(bytes, at) } else { file.read_exact_at(bytes, at) }
+            });
+            let part = read.map_err(io_error(&path, "reading a segment"))?;
             let mut offset = 0;
             while offset < part.len() {
                 let frame_bytes = needed_bytes(&part[offset..]);
@@ -86,7 +83,7 @@ impl EntryReader {
                     part_bytes = frame_bytes.max(PART_BYTES);
                     break;
                 }
-                let at = begin + offset as u64;
+                let at = layout.file_offset(begin + offset as u64);
                 let frame = decode_frame(&part, offset, crc).map_err(|fault| damaged(at, fault.0))?;
                 let frame = frame.ok_or_else(|| damaged(at, "a record is missing"))?;
                 (offset, crc) = (frame.next, frame.crc);

@@ -4,7 +4,8 @@
 //! file gets its name only after these initial records are durable.
 //!
 //! The space of a segment is reserved first, which detects a full disk early. Then it is filled with zeros: the first
-//! write to a block that is only reserved changes file system metadata, which makes the next sync slower.
+//! write to a block that is only reserved changes file system metadata, which makes the next sync slower. The file
+//! of a purged, stamped segment needs neither step.
 
 use std::{
     fmt, io,
@@ -15,8 +16,9 @@ use bytes::Bytes;
 
 use super::{
     bounds::LogBounds,
-    codec::Encoder,
+    codec::{Encoder, Stamp, find_stamps},
     error::{WalError, io_error},
+    layout::{Layout, SECTOR_BYTES},
     record::LogRecord,
 };
 use crate::{
@@ -29,6 +31,8 @@ use crate::{
 pub(super) const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
 /// Each segment is this many times as large as the previous one, until segments reach their full size.
 const SEGMENT_GROWTH: u64 = 2;
+/// Number in the temporary name of a stamped segment that is being reused. The allocator uses 0 and 1.
+const REUSED_NUMBER: u64 = 2;
 
 /// The name of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,9 +124,69 @@ pub(super) fn create_temporary(disk: &dyn Disk, path: &Path, segment_bytes: u64)
     Ok(file)
 }
 
+/// Removes the copy of a torn segment, if there is one.
+pub(super) fn remove_backup(disk: &dyn Disk, dir: &Path, name: SegmentName) -> Result<(), WalError> {
+    let backup = name.backup_path(dir);
+    if disk.exists(&backup).map_err(io_error(&backup, "looking for the copy of a torn segment"))? {
+        disk.remove(&backup).map_err(io_error(&backup, "removing the copy of a torn segment"))?;
+    }
+    Ok(())
+}
+
+/// A preallocated file for the next segment. It reads as zeros.
+#[derive(Debug)]
+pub(super) struct PreparedSegment {
+    pub(super) path: PathBuf,
+    pub(super) file: Box<dyn File>,
+    pub(super) bytes: u64,
+    /// End of the durably written zeros. The space after it is only reserved.
+    pub(super) zeros_end: u64,
+}
+
+impl PreparedSegment {
+    /// Reserves space up to a size of `bytes`. The activation of the segment makes that size durable.
+    pub(super) fn enlarge(&mut self, bytes: u64) -> Result<(), WalError> {
+        if let Err(error) = reserve(self.file.as_ref(), &self.path, self.bytes, bytes) {
+            // A failed reservation may keep a part of the space.
+            self.file.set_len(self.bytes).map_err(io_error(&self.path, "cutting a prepared segment"))?;
+            return Err(error);
+        }
+        self.bytes = self.bytes.max(bytes);
+        Ok(())
+    }
+}
+
+/// Returns the stamp of a purged segment if its file can hold a segment of `bytes` as it is.
+pub(super) fn reusable_stamp(disk: &dyn Disk, dir: &Path, name: SegmentName, bytes: u64) -> Option<Stamp> {
+    // The log does not need a purged segment, so an unreadable one is no error.
+    let file = disk.open(&name.path(dir), OpenMode::Read).ok()?;
+    file.len().ok().filter(|length| *length >= bytes.next_multiple_of(SECTOR_BYTES as u64))?;
+    Layout::stamp_of_file(&*file, name.sequence).ok()?
+}
+
+/// Turns a purged segment that has a [`reusable_stamp`] into a prepared one, without writing to it.
+pub(super) fn reuse_stamped(
+    disk: &dyn Disk,
+    dir: &Path,
+    name: SegmentName,
+    bytes: u64,
+) -> Result<PreparedSegment, WalError> {
+    let path = temporary_path(dir, REUSED_NUMBER);
+    let failed = || io_error(&path, "reusing a purged segment");
+    disk.rename(&name.path(dir), &path).map_err(failed())?;
+    remove_backup(disk, dir, name)?;
+    // The old name must be durably gone before the content changes.
+    disk.sync_dir(dir).map_err(io_error(dir, "syncing the directory"))?;
+    let file = disk.open(&path, OpenMode::ReadWrite).map_err(failed())?;
+    // A sector without its stamp would show its old bytes.
+    let bytes = bytes.next_multiple_of(SECTOR_BYTES as u64);
+    file.set_len(bytes).map_err(failed())?;
+    Ok(PreparedSegment { path, file, bytes, zeros_end: bytes })
+}
+
 /// Durably replaces the content of a purged segment by zeros. Returns the file and its size, which is `bytes` unless the
 /// disk has no space to extend the file.
-pub(super) fn reuse(disk: &dyn Disk, path: &Path, bytes: u64) -> Result<(Box<dyn File>, u64), WalError> {
+pub(super) fn reuse_with_zeros(disk: &dyn Disk, path: &Path, bytes: u64) -> Result<(Box<dyn File>, u64), WalError> {
     let failed = || io_error(path, "reusing a purged segment");
     let file = disk.open(path, OpenMode::ReadWrite).map_err(failed())?;
     let length = file.len().map_err(failed())?;
@@ -164,13 +228,17 @@ pub(super) fn activate(
     disk: &dyn Disk,
     dir: &Path,
     temporary: (&Path, &dyn File),
-    name: SegmentName,
+    (name, layout): (SegmentName, Layout),
     encoder: &mut Encoder,
     header: &SegmentHeader,
 ) -> Result<u64, WalError> {
     let mut bytes = Vec::new();
     encoder.checksum(&mut bytes);
     encoder.metadata(&mut bytes, &header.metadata);
+    if let Layout::Stamped(stamps) = layout {
+        encoder.stamps(&mut bytes, stamps);
+        debug_assert!(bytes.len() <= layout.sector_bytes() && find_stamps(&bytes) == Some(stamps));
+    }
     if let Some(state) = &header.hard_state {
         encoder.record(&mut bytes, &LogRecord::HardState(state.clone()));
     }
@@ -178,7 +246,9 @@ pub(super) fn activate(
         encoder.record(&mut bytes, &LogRecord::Purge { index, term });
     }
     let (path, file) = temporary;
-    file.write_all_at(&bytes, 0).map_err(io_error(path, "writing the beginning of a segment"))?;
+    layout
+        .write(file, (&bytes, 0), 0, &mut Vec::new())
+        .map_err(io_error(path, "writing the beginning of a segment"))?;
     durable_rename(disk, path, &name.path(dir)).map_err(io_error(path, "activating a segment"))?;
     Ok(bytes.len() as u64)
 }
@@ -217,7 +287,7 @@ pub(super) fn create_log(disk: &dyn Disk, dir: &Path, header: &SegmentHeader, by
         discard_temporary(disk, &path);
     }
     let first = SegmentName { sequence: 0, first_index: 0 };
-    activate(disk, dir, (&path, file?.as_ref()), first, &mut Encoder::new(0), header)?;
+    activate(disk, dir, (&path, file?.as_ref()), (first, Layout::Plain), &mut Encoder::new(0), header)?;
     Ok(())
 }
 

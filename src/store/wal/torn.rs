@@ -7,12 +7,20 @@
 //! itself cut the write short, everything from some byte on is zero or missing. So a record is torn if the nonzero
 //! bytes of the file end within it, or if one of its sectors is all zero. The existing part must also match the
 //! record's length. If the length field itself is zero although data follows it, the record is torn only if the rest of
-//! the field's sector is also zero.
+//! the field's sector is also zero. The same rules hold in a reused file, because its old sectors read as zeros.
+
+use std::collections::BTreeSet;
 
 use super::codec::{FRAME_HEADER_BYTES, could_begin_envelope, frame_length};
 
-/// Size of a sector, in bytes. A disk writes a sector completely or not at all.
-const SECTOR_BYTES: usize = 512;
+/// The sectors of a segment.
+#[derive(Debug)]
+pub(super) struct Sectors {
+    /// Bytes of records in each sector.
+    pub(super) bytes: usize,
+    /// Offsets of the sectors that hold only zeros, although their stamp shows that they were written.
+    pub(super) blank: BTreeSet<usize>,
+}
 
 const ZEROS: [u8; 4096] = [0; 4096];
 
@@ -28,7 +36,8 @@ pub(super) fn used_bytes(bytes: &[u8]) -> usize {
 
 /// Returns `true` if the invalid record at `offset` is torn, and `false` if it is damaged. `bytes` is the whole
 /// segment.
-pub(super) fn is_torn(bytes: &[u8], offset: usize) -> bool {
+pub(super) fn is_torn(bytes: &[u8], offset: usize, sectors: &Sectors) -> bool {
+    let next_sector = (offset / sectors.bytes + 1) * sectors.bytes;
     let used = used_bytes(bytes);
     let body = offset + FRAME_HEADER_BYTES;
     if used <= body {
@@ -37,28 +46,19 @@ pub(super) fn is_torn(bytes: &[u8], offset: usize) -> bool {
     // The header is always complete here, because `used > body`.
     let Some(header) = bytes[offset..].first_chunk::<FRAME_HEADER_BYTES>() else { return true };
     if *header == [0; FRAME_HEADER_BYTES] {
-        return is_zero(bytes, offset, next_sector(offset));
+        return is_zero(bytes, offset, next_sector);
     }
     let Ok((length, padding)) = frame_length(*header) else { return false };
     let Some(end) = body.checked_add(length) else { return false };
     let readable_end = end.min(used);
-    let first_zero_sector =
-        sectors_after(offset, readable_end).find(|start| is_zero(bytes, *start, start + SECTOR_BYTES));
+    let is_missing = |start: &usize| is_zero(bytes, *start, start + sectors.bytes) && !sectors.blank.contains(start);
+    let first_zero_sector = (next_sector..readable_end).step_by(sectors.bytes).find(is_missing);
     let ends_in_file = used >= end && bytes.len() - end >= padding;
     if ends_in_file && first_zero_sector.is_none() {
         return false;
     }
     let available_end = first_zero_sector.unwrap_or(readable_end).max(body);
     could_begin_envelope(&bytes[body..available_end], length)
-}
-
-fn next_sector(offset: usize) -> usize {
-    (offset / SECTOR_BYTES + 1) * SECTOR_BYTES
-}
-
-/// Returns the offsets of the sectors that start after `offset` and before `end`.
-fn sectors_after(offset: usize, end: usize) -> impl Iterator<Item = usize> {
-    (next_sector(offset)..end).step_by(SECTOR_BYTES)
 }
 
 fn is_zero(bytes: &[u8], start: usize, end: usize) -> bool {
@@ -74,12 +74,14 @@ mod tests {
     use super::{
         super::{
             codec::{Encoder, decode_frame},
+            layout::SECTOR_BYTES,
             record::{LogEntry, LogRecord},
         },
         *,
     };
 
     const FILE_BYTES: usize = 8192;
+    const PLAIN: Sectors = Sectors { bytes: SECTOR_BYTES, blank: BTreeSet::new() };
 
     /// Returns a file of zeros with one record at `offset`, and the end of that record.
     fn file_with_record(offset: usize, data_bytes: usize) -> (Vec<u8>, usize) {
@@ -107,7 +109,7 @@ mod tests {
                     bytes[(sector * SECTOR_BYTES).max(offset)..(sector + 1) * SECTOR_BYTES].fill(0);
                 }
                 if used_bytes(&bytes) > offset && !checks(&bytes, offset) {
-                    assert!(is_torn(&bytes, offset), "offset {offset} missing {missing:b}");
+                    assert!(is_torn(&bytes, offset, &PLAIN), "offset {offset} missing {missing:b}");
                 }
             }
         }
@@ -120,7 +122,7 @@ mod tests {
             let mut zeroed = whole.clone();
             zeroed[cut..].fill(0);
             for bytes in [&zeroed[..], &whole[..cut]] {
-                assert!(checks(bytes, 40) || is_torn(bytes, 40) || used_bytes(bytes) <= 40, "cut at {cut}");
+                assert!(checks(bytes, 40) || is_torn(bytes, 40, &PLAIN) || used_bytes(bytes) <= 40, "cut at {cut}");
             }
         }
     }
@@ -131,7 +133,7 @@ mod tests {
             let (mut bytes, end) = file_with_record(offset, data_bytes);
             for bit in offset * 8..end * 8 {
                 bytes[bit / 8] ^= 1 << (bit % 8);
-                assert!(!checks(&bytes, offset) && !is_torn(&bytes, offset), "offset {offset} bit {bit}");
+                assert!(!checks(&bytes, offset) && !is_torn(&bytes, offset, &PLAIN), "offset {offset} bit {bit}");
                 bytes[bit / 8] ^= 1 << (bit % 8);
             }
         }

@@ -1,9 +1,11 @@
 //! Reads a segment part by part, so that a start needs little memory for the log.
 
-use std::{io, path::Path};
+use std::{collections::BTreeSet, io, path::Path};
 
 use super::{
     error::{WalError, io_error},
+    layout::Layout,
+    torn::{Sectors, used_bytes},
     writer::UNSYNCED_BYTES_MAX,
 };
 use crate::store::disk::{Disk, File, OpenMode};
@@ -15,11 +17,14 @@ const READ_BYTES_MAX: usize = 1 << 20;
 
 /// A segment of which only one part is in memory.
 ///
-/// The buffer has the length of the file, so that offsets in both are equal. Outside the part it holds zeros, which use
-/// no physical pages.
+/// The buffer has the capacity of the whole file, so that each record is at its offset. Outside the part it holds zeros,
+/// which use no physical pages.
 pub(super) struct Window<'a> {
     path: &'a Path,
     file: Box<dyn File>,
+    pub(super) file_bytes: u64,
+    pub(super) layout: Layout,
+    pub(super) sectors: Sectors,
     pub(super) bytes: Vec<u8>,
     /// Bounds of the part.
     start: usize,
@@ -27,13 +32,25 @@ pub(super) struct Window<'a> {
 }
 
 impl<'a> Window<'a> {
-    /// Opens a segment, and reads nothing yet.
-    pub(super) fn open(disk: &dyn Disk, path: &'a Path) -> Result<Window<'a>, WalError> {
+    /// Opens a segment, and reads only its layout. `sequence` is the number in its name.
+    pub(super) fn open(disk: &dyn Disk, path: &'a Path, sequence: u64) -> Result<Window<'a>, WalError> {
         let file = disk.open(path, OpenMode::Read).map_err(io_error(path, "opening a segment"))?;
-        let length = file.len().map_err(io_error(path, "asking for the length of a segment"))?;
+        let file_bytes = file.len().map_err(io_error(path, "asking for the length of a segment"))?;
+        let layout = Layout::of_file(&*file, file_bytes).map_err(io_error(path, "reading a segment"))?;
+        if matches!(layout, Layout::Stamped(stamps) if stamps.sequence != sequence) {
+            let what = "the file begins with another segment".into();
+            return Err(WalError::Damaged { path: path.to_owned(), offset: 0, what });
+        }
+        let length = layout.capacity(file_bytes);
         let too_large = || io::Error::new(io::ErrorKind::OutOfMemory, "the segment does not fit into memory");
         let length = usize::try_from(length).map_err(|_| io_error(path, "reading a segment")(too_large()))?;
-        Ok(Window { path, file, bytes: vec![0; length], start: 0, end: 0 })
+        let sectors = Sectors { bytes: layout.sector_bytes(), blank: BTreeSet::new() };
+        Ok(Window { path, file, file_bytes, layout, sectors, bytes: vec![0; length], start: 0, end: 0 })
+    }
+
+    /// Returns true if nothing was written from `offset` on.
+    pub(super) fn is_unused_from(&self, offset: usize) -> bool {
+        used_bytes(&self.bytes) <= offset && self.sectors.blank.range(offset..).next().is_none()
     }
 
     pub(super) fn is_at_end(&self) -> bool {
@@ -55,14 +72,16 @@ impl<'a> Window<'a> {
 
     /// Extends the part up to `end`.
     pub(super) fn read_up_to(&mut self, end: usize) -> Result<(), WalError> {
-        let mut chunk = vec![0; READ_BYTES_MAX.min(end - self.end)];
-        let zeros = vec![0; chunk.len()];
+        let (mut chunk, zeros) = (Vec::new(), vec![0; READ_BYTES_MAX.min(end - self.end)]);
         while self.end < end {
-            let chunk = &mut chunk[..READ_BYTES_MAX.min(end - self.end)];
-            self.file.read_exact_at(chunk, self.end as u64).map_err(io_error(self.path, "reading a segment"))?;
+            let range = self.end as u64..end.min(self.end + READ_BYTES_MAX) as u64;
+            let stored = self.layout.file_range(range.clone());
+            chunk.resize((stored.end.min(self.file_bytes) - stored.start) as usize, 0);
+            self.file.read_exact_at(&mut chunk, stored.start).map_err(io_error(self.path, "reading a segment"))?;
+            self.layout.decode(&mut chunk, range, |offset| _ = self.sectors.blank.insert(offset as usize));
             // Most of a fresh segment is zeros. Copying them would use physical pages.
-            if *chunk != zeros[..chunk.len()] {
-                self.bytes[self.end..self.end + chunk.len()].copy_from_slice(chunk);
+            if chunk != zeros[..chunk.len()] {
+                self.bytes[self.end..self.end + chunk.len()].copy_from_slice(&chunk);
             }
             self.end += chunk.len();
         }

@@ -12,12 +12,13 @@ use std::{
 };
 
 use super::{
-    allocator::{PreparedSegment, SegmentAllocator},
-    codec::Encoder,
+    allocator::SegmentAllocator,
+    codec::{Encoder, Stamp},
     error::{WalError, io_error},
     extents::{Extents, RecordPosition},
+    layout::Layout,
     queue::{AppendQueue, AppendRequest, WriteTimes},
-    segment::{SegmentHeader, SegmentName, activate, reserve},
+    segment::{PreparedSegment, SegmentHeader, SegmentName, activate, reserve, reusable_stamp, reuse_stamped},
     zeros_ahead::ZerosAhead,
 };
 use crate::{
@@ -34,7 +35,7 @@ use crate::{
 /// Maximum capacity that the write buffer keeps after a large batch, in bytes.
 const BUFFER_BYTES_KEPT_MAX: usize = 4 << 20;
 
-/// Maximum number of written bytes that are not synced. A failed sync leaves no earlier bytes in doubt.
+/// Maximum size of the written records that are not synced. A failed sync leaves no earlier bytes in doubt.
 pub(super) const UNSYNCED_BYTES_MAX: usize = 2 << 20;
 
 /// Delay before the next attempt to extend the segment on a full disk.
@@ -48,7 +49,8 @@ pub(crate) struct Options {
     pub(crate) segment_bytes: u64,
     /// Maximum size of the queued records, in bytes. Above it, `append` blocks the caller.
     pub(crate) queue_bytes_max: usize,
-    /// Number of segments to keep after all their entries were purged (etcd's `--max-wals`).
+    /// Maximum number of segments to keep after all their entries were purged (etcd's `--max-wals`). The log reuses
+    /// them, unless this is `usize::MAX`.
     pub(crate) purged_segments_kept: usize,
 }
 
@@ -57,6 +59,9 @@ impl Default for Options {
         Options { segment_bytes: 64_000_000, queue_bytes_max: 64 << 20, purged_segments_kept: 5 }
     }
 }
+
+/// A function that returns true if the log may write stamped segments, which older releases cannot read.
+pub(crate) type MayStamp = Box<dyn Fn() -> bool + Send>;
 
 /// The state needed to write the log. Used by the log's thread, or by an appending thread if the log is idle.
 pub(super) struct Writer {
@@ -75,6 +80,9 @@ pub(super) struct Writer {
     /// Positions of the entries, for readers.
     pub(super) extents: Arc<Mutex<Extents>>,
     pub(super) buffer: Vec<u8>,
+    /// Buffer for a part of `buffer` with its stamps.
+    pub(super) stamped_buffer: Vec<u8>,
+    pub(super) may_stamp: MayStamp,
 }
 
 /// The segment being written.
@@ -83,15 +91,57 @@ pub(super) struct ActiveSegment {
     pub(super) name: SegmentName,
     pub(super) path: PathBuf,
     pub(super) file: Box<dyn File>,
-    /// Size of the segment, in bytes. When it is reached, the log starts the next segment.
+    pub(super) layout: Layout,
+    /// Size of the file, in bytes. When it is reached, the log starts the next segment.
     pub(super) bytes: u64,
     /// End of the initial records; 0 if an earlier process created the segment.
     pub(super) header_end: u64,
     /// Offset of the next record.
     pub(super) offset: u64,
-    /// End of the reserved space.
+    /// File offset of the end of the reserved space.
     pub(super) reserved_end: u64,
     pub(super) zeros: ZerosAhead,
+}
+
+impl ActiveSegment {
+    /// Returns the length of the file that the records need.
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.end_with(0)
+    }
+
+    /// Returns the length of the file that the records and `bytes` more need.
+    fn end_with(&self, bytes: u64) -> u64 {
+        self.layout.file_end(self.offset + bytes)
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.reserved_end.saturating_sub(self.used_bytes())
+    }
+
+    /// Writes records at the end, and syncs all but the last part of them. The caller advances the offset.
+    fn write(&mut self, records: &[u8], stamped_buffer: &mut Vec<u8>) -> Result<(), WalError> {
+        let written = self.used_bytes()..self.end_with(records.len() as u64);
+        debug_assert!(self.header_end <= self.offset, "records follow the header of their segment");
+        debug_assert!(written.end <= self.reserved_end, "the log writes only to reserved space");
+        let ActiveSegment { path, file, layout, offset, reserved_end, zeros, .. } = self;
+        let (mut rest, mut at) = (records, *offset);
+        while !rest.is_empty() {
+            if at > *offset {
+                file.sync_data().map_err(io_error(path, "syncing"))?;
+            }
+            // A part ends with a sector. If a crash left half a sector within a record, it would look like damage.
+            let excess = (at + UNSYNCED_BYTES_MAX as u64) % layout.sector_bytes() as u64;
+            let (part, later) = rest.split_at(rest.len().min(UNSYNCED_BYTES_MAX - excess as usize));
+            layout.write(&**file, (part, at), *reserved_end, stamped_buffer).map_err(io_error(path, "writing"))?;
+            (rest, at) = (later, at + part.len() as u64);
+        }
+        let ahead = zeros.after_write(written, *reserved_end);
+        match disk::write_zeros(&**file, ahead.start, ahead.end) {
+            // The zeros only save time.
+            Err(error) if disk::is_full(&error) => Ok(()),
+            outcome => outcome.map_err(io_error(path, "writing")),
+        }
+    }
 }
 
 /// Guard that abandons the queue when the thread ends, even by a panic.
@@ -128,7 +178,7 @@ impl Writer {
     /// other requests are queued, or the reserved space may be too small. Returns `Ok(true)` if the request is complete
     /// and the log's thread has maintenance to do.
     pub(super) fn write_inline(&mut self, request: AppendRequest) -> Result<bool, AppendRequest> {
-        let end = self.segment.offset.saturating_add(request.written_bytes_max());
+        let end = self.segment.end_with(request.written_bytes_max());
         if end > self.segment.reserved_end || !self.queue.is_idle() {
             return Err(request);
         }
@@ -152,13 +202,14 @@ impl Writer {
     /// Makes the requests durable. Returns the times of the write and the sync.
     fn write(&mut self, requests: &[AppendRequest]) -> Result<WriteTimes, WalError> {
         self.reserve_space(requests.iter().map(AppendRequest::written_bytes_max).sum())?;
+        let (segment, layout) = (self.segment.name, self.segment.layout);
         let mut extents = self.extents.lock();
         for record in requests.iter().flat_map(|request| &request.records) {
             self.header.update(record).map_err(WalError::Stopped)?;
             let (begin, crc) = (self.segment.offset + self.buffer.len() as u64, self.encoder.crc());
             self.encoder.record(&mut self.buffer, record);
             let end = self.segment.offset + self.buffer.len() as u64;
-            extents.add(record, RecordPosition { segment: self.segment.name, begin, end, crc });
+            extents.add(record, RecordPosition { segment, layout, begin, end, crc });
         }
         drop(extents);
         let buffer = &self.buffer;
@@ -166,31 +217,17 @@ impl Writer {
             let now = self.metrics.time.now();
             return Ok(WriteTimes { started: now, written: now, synced: now });
         }
-        let ActiveSegment { path, file, offset, reserved_end, header_end, zeros, .. } = &mut self.segment;
-        debug_assert!(*header_end <= *offset, "records follow the header of their segment");
-        debug_assert!(*offset + buffer.len() as u64 <= *reserved_end, "the log writes only to reserved space");
         let write = self.metrics.stages.of(Stage::WalWrite).begin();
         let started = write.began();
-        for (part, at) in buffer.chunks(UNSYNCED_BYTES_MAX).zip((*offset..).step_by(UNSYNCED_BYTES_MAX)) {
-            if at > *offset {
-                file.sync_data().map_err(io_error(path, "syncing"))?;
-            }
-            file.write_all_at(part, at).map_err(io_error(path, "writing"))?;
-        }
-        let ahead = zeros.after_write(*offset..*offset + buffer.len() as u64, *reserved_end);
-        match disk::write_zeros(file.as_ref(), ahead.start, ahead.end) {
-            // The zeros only save time.
-            Err(error) if disk::is_full(&error) => {}
-            outcome => outcome.map_err(io_error(path, "writing"))?,
-        }
+        self.segment.write(buffer, &mut self.stamped_buffer)?;
         let written = write.end();
         let sync = self.metrics.stages.of(Stage::Fsync).begin_at(written);
-        file.sync_data().map_err(io_error(path, "syncing"))?;
+        self.segment.file.sync_data().map_err(io_error(&self.segment.path, "syncing"))?;
         let synced = sync.end();
         self.extents.lock().mark_durable();
-        *offset += buffer.len() as u64;
+        self.segment.offset += buffer.len() as u64;
         self.allocator.count_write(buffer.len() as u64);
-        self.space.log(|log| log.free_bytes = reserved_end.saturating_sub(*offset));
+        self.space.log(|log| log.free_bytes = self.segment.free_bytes());
         self.metrics
             .wal_batch_records
             .observe(requests.iter().map(|request| request.records.len()).sum::<usize>() as f64);
@@ -212,8 +249,8 @@ impl Writer {
     /// until there is space or the log is closed.
     fn reserve_space(&mut self, bytes: u64) -> Result<(), WalError> {
         loop {
+            let end = self.segment.end_with(bytes);
             let ActiveSegment { path, file, offset, reserved_end, header_end, .. } = &mut self.segment;
-            let end = offset.saturating_add(bytes);
             let Err(error) = reserve(file.as_ref(), path, *reserved_end, end) else {
                 *reserved_end = end.max(*reserved_end);
                 return Ok(());
@@ -226,7 +263,7 @@ impl Writer {
             if (*offset > *header_end || end <= self.space.log(|log| log.prepared_bytes))
                 && let Some(prepared) = self.allocator.take(false)?
             {
-                self.cut(prepared)?;
+                self.cut(prepared, None)?;
                 continue;
             }
             self.space.log(|log| log.full_reason = Some(error.to_string()));
@@ -238,13 +275,16 @@ impl Writer {
     }
 
     fn is_full(&self) -> bool {
-        self.segment.offset >= self.segment.bytes
+        self.segment.used_bytes() >= self.segment.bytes
+    }
+
+    /// Returns true if zeros are due in the prepared segment. After a reused segment, the log expects to reuse another.
+    fn needs_zeros(&self) -> bool {
+        !self.segment.layout.is_reused() && self.allocator.needs_zeros(self.segment.used_bytes())
     }
 
     fn needs_maintenance(&self) -> bool {
-        self.is_full()
-            || self.removable_segments(self.kept_segments()) > 0
-            || self.allocator.needs_zeros(self.segment.offset)
+        self.is_full() || self.removable_segments(self.kept_segments()) > 0 || self.needs_zeros()
     }
 
     /// Starts a new segment if the current one is full, and removes purged segments. If this fails, all later requests
@@ -253,10 +293,12 @@ impl Writer {
         if let Err(error) = self.release_end() {
             return self.queue.fail(error);
         }
-        if !self.is_full() {
-            self.allocator.request_zeros(self.segment.offset);
-        } else if let Err(error) = self.start_next_segment() {
-            return self.queue.fail(error);
+        if self.is_full() {
+            if let Err(error) = self.start_next_segment() {
+                return self.queue.fail(error);
+            }
+        } else if self.needs_zeros() {
+            self.allocator.request_zeros(self.segment.used_bytes());
         }
         self.remove_purged();
     }
@@ -273,11 +315,12 @@ impl Writer {
 
     /// Gives up the reserved space beyond the end of a shortened segment.
     fn release_end(&mut self) -> Result<(), WalError> {
-        let ActiveSegment { path, file, bytes, offset, reserved_end, .. } = &mut self.segment;
+        let used = self.segment.used_bytes();
+        let ActiveSegment { path, file, layout, bytes, reserved_end, .. } = &mut self.segment;
         if *reserved_end <= *bytes {
             return Ok(());
         }
-        let end = *offset + self.space.log(|log| log.release_current(bytes.saturating_sub(*offset)));
+        let end = layout.round_up(used + self.space.log(|log| log.release_current(bytes.saturating_sub(used))));
         if end < *reserved_end {
             file.set_len(end).map_err(io_error(path, "cutting off the reserved space"))?;
             *reserved_end = end;
@@ -285,26 +328,60 @@ impl Writer {
         Ok(())
     }
 
-    /// Continues in the prepared segment. If the disk is full, continues in the current one.
+    /// Continues in a purged segment, or else in the prepared one. Stays in the current one if the disk is full, or
+    /// if admitted entries fit only there.
     fn start_next_segment(&mut self) -> Result<(), WalError> {
-        self.allocator.take(true)?.map_or(Ok(()), |prepared| self.cut(prepared))
+        if !self.space.log(|log| log.try_leave_current()) {
+            return Ok(());
+        }
+        let Some((older, stamp)) = self.find_reusable() else {
+            return self.allocator.take(true)?.map_or(Ok(()), |prepared| self.cut(prepared, None));
+        };
+        let name = self.segments[older];
+        self.remove_segments(older);
+        // Readers must not look for entries in a file that another segment has taken.
+        self.extents.lock().remove_segments(name);
+        self.segments.pop_front();
+        let reused = reuse_stamped(self.disk.as_ref(), &self.dir, name, self.options.segment_bytes)?;
+        self.cut(reused, Some(stamp))
     }
 
-    /// Closes the current segment and continues in the prepared one.
-    fn cut(&mut self, prepared: PreparedSegment) -> Result<(), WalError> {
-        let ActiveSegment { name, path, file, offset, .. } = &self.segment;
-        tracing::debug!(after = %name, zeros_end = prepared.zeros_end, "starting a new WAL segment");
-        file.set_len(*offset).map_err(io_error(path, "cutting the segment to its length"))?;
+    fn may_reuse(&self) -> bool {
+        self.options.purged_segments_kept != usize::MAX && (self.may_stamp)()
+    }
+
+    /// Finds the oldest purged segment that the next one can reuse. Returns the number of older segments, and its stamp.
+    fn find_reusable(&self) -> Option<(usize, Stamp)> {
+        // A disk that is short needs the space back.
+        if !self.may_reuse() || self.space.fullness() >= Fullness::Short {
+            return None;
+        }
+        let stamp_of = |name: &SegmentName| reusable_stamp(&*self.disk, &self.dir, *name, self.options.segment_bytes);
+        let purged = self.segments.iter().take(self.removable_segments(0));
+        purged.enumerate().find_map(|(older, name)| Some((older, stamp_of(name)?)))
+    }
+
+    /// Closes the current segment and continues in the prepared one. `former` is the stamp of a reused file.
+    fn cut(&mut self, prepared: PreparedSegment, former: Option<Stamp>) -> Result<(), WalError> {
+        let ActiveSegment { name, path, file, .. } = &self.segment;
+        tracing::debug!(after = %name, zeros_end = prepared.zeros_end, is_reused = former.is_some(), "starting a new WAL segment");
+        // This also leaves only one stamp in the file.
+        file.set_len(self.segment.used_bytes()).map_err(io_error(path, "cutting the segment to its length"))?;
         file.sync_all().map_err(io_error(path, "syncing"))?;
         let last_index = self.header.bounds.last;
         let name = SegmentName { sequence: name.sequence + 1, first_index: last_index.saturating_add(1) };
+        // Only a segment of the full size is ever reused.
+        let is_stamped = former.is_some() || (prepared.bytes >= self.options.segment_bytes && self.may_reuse());
+        let layout =
+            if is_stamped { Layout::stamped(name.sequence, self.encoder.crc(), former) } else { Layout::Plain };
         let temporary: (&Path, &dyn File) = (&prepared.path, prepared.file.as_ref());
-        let offset = activate(self.disk.as_ref(), &self.dir, temporary, name, &mut self.encoder, &self.header)?;
+        let offset =
+            activate(self.disk.as_ref(), &self.dir, temporary, (name, layout), &mut self.encoder, &self.header)?;
         let PreparedSegment { file, bytes, zeros_end, .. } = prepared;
         let (path, zeros) = (name.path(&self.dir), ZerosAhead::new(zeros_end));
         self.segment =
-            ActiveSegment { name, path, file, bytes, header_end: offset, offset, reserved_end: bytes, zeros };
-        self.space.log(|log| log.free_bytes = bytes.saturating_sub(offset));
+            ActiveSegment { name, path, file, layout, bytes, header_end: offset, offset, reserved_end: bytes, zeros };
+        self.space.log(|log| log.free_bytes = self.segment.free_bytes());
         self.segments.push_back(name);
         Ok(())
     }

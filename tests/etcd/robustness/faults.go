@@ -78,7 +78,9 @@ func faultsOfRound(round, members int) (faults []fault) {
 			faults = append(faults, singleFaults[(round*faultsPerRound+i)%len(singleFaults)])
 		}
 	} else {
-		faults = []fault{clusterFaults[round%len(clusterFaults)], networkFaults[round%len(networkFaults)]}
+		// Each cycle begins with another network fault, so that all faults meet all profiles.
+		cycle := round / len(networkFaults)
+		faults = []fault{clusterFaults[round%len(clusterFaults)], networkFaults[(round+cycle)%len(networkFaults)]}
 	}
 	rand.Shuffle(len(faults), func(a, b int) { faults[a], faults[b] = faults[b], faults[a] })
 	return faults

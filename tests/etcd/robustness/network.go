@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -19,6 +20,8 @@ const (
 	// Small, so that the connections of a throttled link take turns.
 	chunkBytes     = 8 << 10
 	chunksInFlight = 256
+	// The first bytes of a connection on which a leader sends entries.
+	logPreface = "revgate/1 log"
 )
 
 // A link is one direction between two members.
@@ -32,6 +35,8 @@ type impairment struct {
 	rejected      bool
 	delay         time.Duration
 	bitsPerSecond int
+	// Delay only on connections for entries. Heartbeats and reads overtake them.
+	logDelay time.Duration
 }
 
 // A network is a TCP proxy for all traffic between members.
@@ -141,8 +146,9 @@ func (n *network) serve(incoming net.Conn, target *member) {
 	if err != nil {
 		return
 	}
-	go n.relay(outgoing, incoming, link{target, caller})
-	n.relay(incoming, outgoing, forward)
+	var isLog atomic.Bool
+	go n.relay(outgoing, incoming, link{target, caller}, &isLog)
+	n.relay(incoming, outgoing, forward, &isLog)
 }
 
 func (n *network) admit(connection net.Conn, l link) bool {
@@ -163,14 +169,17 @@ func (n *network) remove(connection net.Conn) {
 }
 
 // relay copies one direction of a connection. The end of the stream is delayed and cut like data.
-func (n *network) relay(source, destination net.Conn, l link) {
+func (n *network) relay(source, destination net.Conn, l link, isLog *atomic.Bool) {
 	inFlight := make(chan chunk, chunksInFlight)
 	go func() {
 		defer close(inFlight)
 		buffer := make([]byte, chunkBytes)
 		for {
 			length, err := source.Read(buffer)
-			sent, arrival := n.schedule(l, length)
+			if bytes.HasPrefix(buffer[:length], []byte(logPreface)) {
+				isLog.Store(true)
+			}
+			sent, arrival := n.schedule(l, length, isLog.Load())
 			time.Sleep(time.Until(sent))
 			inFlight <- chunk{bytes.Clone(buffer[:length]), arrival}
 			if err != nil {
@@ -189,7 +198,7 @@ func (n *network) relay(source, destination net.Conn, l link) {
 
 // schedule returns the times at which a chunk has left the sender and reaches the receiver. All connections of a link
 // share its bandwidth.
-func (n *network) schedule(l link, length int) (sent, arrival time.Time) {
+func (n *network) schedule(l link, length int, isLog bool) (sent, arrival time.Time) {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
 	condition, sent := n.impairments[l], time.Now()
@@ -202,6 +211,9 @@ func (n *network) schedule(l link, length int) (sent, arrival time.Time) {
 		}
 		sent = sent.Add(time.Duration(length*8) * time.Second / time.Duration(condition.bitsPerSecond))
 		n.busyUntil[l] = sent
+	}
+	if isLog {
+		return sent, sent.Add(condition.delay + condition.logDelay)
 	}
 	return sent, sent.Add(condition.delay)
 }

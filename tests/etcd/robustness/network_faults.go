@@ -30,6 +30,7 @@ var networkFaults = []fault{
 	{"separate leader from one follower", partition, injector.separateLeaderFromFollower},
 	{"cut links from follower", oneWayCut, func(i injector) { i.cut(i.cluster.follower(), i.outbound) }},
 	{"reject connections from follower", oneWayCut, func(i injector) { i.reject(i.cluster.follower()) }},
+	{"late acknowledgments of entries", delay, injector.delayAcknowledgments},
 }
 
 func (i injector) inbound(m *member) []link  { return links(i.cluster, group{m}) }
@@ -82,6 +83,13 @@ func (i injector) isolateLeaderOfSlowCluster() {
 	peerNetwork.impair(links(i.cluster, i.cluster), impairment{delay: 150 * time.Millisecond})
 	peerNetwork.impair(i.bothWays(leader), impairment{cut: true})
 	i.outlastCut(leader, writesDuringSlowCut)
+}
+
+// delayAcknowledgments lets followers acknowledge writes long before the leader learns that they are committed.
+func (i injector) delayAcknowledgments() {
+	peerNetwork.impair(i.inbound(i.cluster.leader()), impairment{logDelay: 100 * time.Millisecond})
+	i.cluster.awaitWrites(writesBetweenFaults)
+	peerNetwork.heal()
 }
 
 func (i injector) throttle() {

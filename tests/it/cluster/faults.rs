@@ -138,6 +138,24 @@ fn a_leader_whose_disk_hangs_or_is_full_is_replaced() {
     cluster.members.clear();
 }
 
+/// A follower then acknowledges its writes long before the leader learns that they are committed.
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn reads_see_every_write_while_the_leader_gets_late_acknowledgments() {
+    let mut cluster = Cluster::start(3, &[]);
+    // Early commits need the current feature level.
+    let endpoint = format!("--endpoint=http://{}", cluster.addresses[0]);
+    let (code, _, errors) = revgate(&["upgrade", "finish", &endpoint, "--command-timeout=60s"]);
+    assert_eq!(code, 0, "{errors}");
+    *cluster.network.acknowledgment_delay.lock().unwrap() = Duration::from_millis(20);
+    let load = Load::start(&cluster);
+    load.wait_for(1_000);
+    cluster.kill(cluster.leader());
+    cluster.start_all();
+    load.wait_for(1_000);
+    load.finish(&cluster);
+}
+
 #[test]
 #[ignore = "takes several seconds: .ci/run cluster"]
 fn a_rolling_restart_fails_only_requests_to_the_stopping_member() {

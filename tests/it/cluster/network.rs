@@ -22,6 +22,8 @@ use tokio::{
 
 /// Number of bytes after which a connection may stall.
 const STALL_BYTES: usize = 500_000;
+/// The first bytes of a connection on which a leader sends entries.
+const LOG_PREFACE: &[u8] = b"revgate/1 log";
 
 #[derive(Default)]
 pub(super) struct Network {
@@ -33,6 +35,8 @@ pub(super) struct Network {
     pub(super) stalls: AtomicUsize,
     /// A counter whose increase closes the connections that hold back data, as soon as their cut ends.
     pub(super) resets: AtomicUsize,
+    /// Delay of the acknowledgments of entries. Heartbeats and reads overtake them.
+    pub(super) acknowledgment_delay: Mutex<Duration>,
     /// Process ids by member.
     pub(super) processes: Mutex<BTreeMap<usize, u32>>,
 }
@@ -52,14 +56,22 @@ impl Network {
         let from =
             tokio::task::spawn_blocking(move || network.owner(caller, port)).await?.ok_or(io::ErrorKind::NotFound)?;
         [&incoming, &outgoing].iter().try_for_each(|stream| stream.set_nodelay(true))?;
+        let mut preface = [0; LOG_PREFACE.len()];
+        incoming.peek(&mut preface).await?;
         let ((requests, to_caller), (responses, to_target)) = (incoming.split(), outgoing.split());
         tokio::select! {
-            result = self.copy(requests, to_target, (from, to)) => result,
-            result = self.copy(responses, to_caller, (to, from)) => result,
+            result = self.copy(requests, to_target, (from, to), false) => result,
+            result = self.copy(responses, to_caller, (to, from), preface == LOG_PREFACE) => result,
         }
     }
 
-    async fn copy(&self, mut source: ReadHalf<'_>, mut sink: WriteHalf<'_>, link: (usize, usize)) -> io::Result<()> {
+    async fn copy(
+        &self,
+        mut source: ReadHalf<'_>,
+        mut sink: WriteHalf<'_>,
+        link: (usize, usize),
+        has_acknowledgments: bool,
+    ) -> io::Result<()> {
         let (mut buffer, mut cut) = (vec![0; 64 << 10], self.cut.subscribe());
         let mut total = 0;
         while let read @ 1.. = source.read(&mut buffer).await? {
@@ -69,6 +81,10 @@ impl Network {
             }
             if let rate @ 1.. = self.rate.load(Relaxed) {
                 tokio::time::sleep(Duration::from_secs_f64(read as f64 / rate as f64)).await;
+            }
+            let delay = *self.acknowledgment_delay.lock().unwrap();
+            if has_acknowledgments && !delay.is_zero() {
+                tokio::time::sleep(delay).await;
             }
             let resets = self.resets.load(Relaxed);
             drop(cut.wait_for(|cut| !cut.contains(&link)).await);

@@ -13,7 +13,7 @@ use tokio::sync::{Mutex, Notify, oneshot};
 use super::log_store::LogStore;
 use crate::{
     base::error::ApiError,
-    cluster::consensus::{state_machine::disk_thread::DiskThread, types::ProposalBatch},
+    cluster::consensus::{batch::ProposalBatch, state_machine::disk_thread::DiskThread},
     store::{
         mvcc::Store,
         space::{Claim, Demand, Role, Work},

@@ -435,12 +435,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let append = if is_idle && bytes <= APPEND_INLINE_BYTES_MAX { Wal::append_inline } else { Wal::append };
         let durable = Arc::clone(&self.shared.durable);
         let truncations = durable.truncations();
-        let unsynced_bytes = Arc::clone(&self.shared.unsynced_bytes);
+        let (unsynced_bytes, status) = (Arc::clone(&self.shared.unsynced_bytes), Arc::clone(status));
         unsynced_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.write(append, records, move |result| {
             unsynced_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
             if let Ok(written) = &result {
                 durable.synced(last_index, truncations);
+                *status.sync_time.lock() = written.synced.saturating_sub(written.started);
                 for batch in &batches {
                     batch.set_written(*written);
                 }

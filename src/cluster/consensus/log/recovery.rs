@@ -14,7 +14,10 @@ use crate::{
         clock::SourcedTime,
         proto::revgatepb::{Beginning, Command, Extension, command::Request},
     },
-    cluster::consensus::types::{Entry, Membership, Payload, ProposalBatch, Vote, log_id_of},
+    cluster::consensus::{
+        batch::ProposalBatch,
+        types::{Entry, Membership, Payload, Vote, log_id_of},
+    },
     store::{members::FEATURE_LEVEL, mvcc::LogPosition},
 };
 

@@ -47,7 +47,7 @@ impl Peer {
 }
 
 /// A request, and the size of its entries without compression, which the follower counts for its backlog.
-type SizedRequest = (pb::AppendRequest, usize);
+pub(super) type SizedRequest = (pb::AppendRequest, usize);
 
 type AppendResponses = BoxStream<'static, Result<HintedResponse, PeerError>>;
 

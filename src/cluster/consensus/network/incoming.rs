@@ -15,7 +15,7 @@ use openraft::{
     async_runtime::watch::WatchReceiver as _,
     errors::ClientWriteError,
     impls::OneshotResponder,
-    raft::{AppendEntriesRequest, TransferLeaderRequest},
+    raft::{AppendEntriesRequest, AppendResult, TransferLeaderRequest},
     vote::RaftLeaderId as _,
 };
 
@@ -23,15 +23,18 @@ use super::{transport::HintedResponse, wire};
 use crate::{
     base::{
         error::ApiError,
-        proto::peerpb::{
-            self as pb, EntrySample, control_request::Request, control_response::Response, snapshot_response::Outcome,
-        },
+        proto::peerpb::{self as pb, EntrySample, control_request::Request, control_response::Response},
+        proto::revgatepb::Command,
+        sync::Mutex,
     },
     cluster::consensus::{
+        batch::ProposalBatch,
         demand,
+        early_commit::EarlyCommit,
         handle::Consensus,
         read_index, read_quorum,
-        types::{LeaderId, ProposalBatch, TypeConfig},
+        state_machine::RaftHandle,
+        types::{LeaderId, TypeConfig},
     },
     store::{members::FEATURE_LEVEL, space::Fullness},
 };
@@ -60,7 +63,7 @@ impl Consensus {
                 result.map(|()| DONE).map_err(|error| ApiError::Internal(error.to_string()))
             }
             Request::Forward(request) => self.receive_batch(request).await,
-            Request::ReadIndex(_) => read_index::confirm(&member.leadership).await.map(Response::ReadIndex),
+            Request::ReadIndex(_) => self.give_read_index(None).await.map(Response::ReadIndex),
             Request::CanLead(_) if member.status.is_retiring() => Err(ApiError::Stopped),
             Request::CanLead(_) if faults.is_any() || faults.error().is_some() => Err(ApiError::Corrupt),
             // A full disk can also stop the apply, and the leader must learn the cause.
@@ -86,7 +89,7 @@ impl Consensus {
     /// Proposes the batch of a follower, without retries. The follower reads the outcome from its own log.
     async fn receive_batch(
         &self,
-        pb::ForwardRequest { term, batch }: pb::ForwardRequest,
+        pb::ForwardRequest { term, batch, from }: pb::ForwardRequest,
     ) -> Result<Response, ApiError> {
         let raft = &self.inner.member.raft;
         if *self.inner.member.led_term.borrow() != Some(term) {
@@ -94,12 +97,14 @@ impl Consensus {
         }
         let malformed = |error: io::Error| ApiError::Malformed(error.to_string());
         let batch = ProposalBatch::decode_forwarded(&batch, self.inner.member.leadership.now()).map_err(malformed)?;
-        let mut demands = Vec::new();
-        for command in &batch.commands().map_err(malformed)? {
+        let check = |command: &Command| {
             // A command of a newer version would stop this member when it is applied.
             command.request.as_ref().ok_or(ApiError::UnknownMethod)?;
-            demands.push(self.check(command)?.1);
-        }
+            self.check(command).map(|(_, demand)| demand)
+        };
+        let check_all = |commands: &[Command]| commands.iter().map(check).collect::<Result<_, _>>();
+        let demands = batch.inspect(&self.inner.member.decoded, check_all).map_err(malformed)??;
+        batch.set_forwarder(from);
         batch.set_claim(self.inner.member.leadership.admission.admit(&batch, demand::combine(demands)).await?);
         let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
         let leader = LeaderId { term, voted_for: *raft.node_id() }.to_committed();
@@ -132,10 +137,21 @@ impl Consensus {
 
     /// Returns a read index to the member `from`, which had the term `term` after its reads began.
     pub(crate) async fn read_index_for(&self, from: u64, term: u64) -> Result<u64, ApiError> {
-        match read_quorum::index(&self.inner.member.status, from, term) {
-            Some(index) => Ok(index),
-            None => read_index::confirm(&self.inner.member.leadership).await,
-        }
+        self.give_read_index(read_quorum::index(&self.inner.member.status, from, term)).await
+    }
+
+    /// Returns a read index for a follower, and releases the commit notices that it will wait for.
+    async fn give_read_index(&self, confirmed: Option<u64>) -> Result<u64, ApiError> {
+        let member = &self.inner.member;
+        let index = match confirmed {
+            Some(index) => index,
+            None => read_index::confirm(&member.leadership).await?,
+        };
+        member
+            .status
+            .followers_read_index
+            .send_if_modified(|highest| mem::replace(highest, index.max(*highest)) < index);
+        Ok(index)
     }
 
     /// Returns the term with which this member confirms the reads of its leader.
@@ -148,11 +164,24 @@ impl Consensus {
         mut samples: Vec<EntrySample>,
         requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
     ) -> BoxStream<'static, HintedResponse> {
-        let decoded = requests
-            .scan(self.clone(), move |consensus, request| ready(consensus.admit(request, &mem::take(&mut samples))));
-        let admitted = self.clone().within_disk(decoded.boxed());
-        let results = self.inner.member.raft.stream_append(admitted);
-        results.scan((), |(), result| ready(result.ok().map(wire::write_append_result))).boxed()
+        let (raft, early_commit) = (&self.inner.member.raft, Arc::new(Mutex::new(EarlyCommit::default())));
+        let decoded =
+            requests.scan((self.clone(), Arc::clone(&early_commit)), move |(consensus, early_commit), request| {
+                let announced = wire::read_announcement(&request);
+                let mut admitted = consensus.admit(request, &mem::take(&mut samples));
+                if let Some(request) = &mut admitted {
+                    early_commit.lock().receive(request, announced);
+                }
+                ready(admitted)
+            });
+        let results = raft.stream_append(self.clone().within_disk(decoded.boxed()));
+        let respond = move |raft: &mut RaftHandle, result: Result<AppendResult<TypeConfig>, _>| {
+            if let Ok(Ok(matched)) = &result {
+                early_commit.lock().record_sync(*matched, raft);
+            }
+            ready(result.ok().map(wire::write_append_result))
+        };
+        results.scan(raft.clone(), respond).boxed()
     }
 
     /// Claims the disk space of all entries. The stream ends after the last entry that fits, even within a request,
@@ -209,42 +238,5 @@ impl Consensus {
             && self.check_past(sent.term, positions)
             && self.check_entries(sent.term, samples, &request.entries);
         is_same_past.then_some(request)
-    }
-
-    /// Stores a part of a snapshot. Installs the snapshot after the last part.
-    pub(crate) async fn receive_snapshot(&self, chunk: pb::SnapshotChunk) -> pb::SnapshotResponse {
-        let outcome = self.receive_chunk(chunk).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to receive a snapshot");
-            Outcome::Failed(error.to_string())
-        });
-        pb::SnapshotResponse { outcome: Some(outcome) }
-    }
-
-    async fn receive_chunk(&self, chunk: pb::SnapshotChunk) -> io::Result<Outcome> {
-        let member = &self.inner.member;
-        let mut receiver = Arc::clone(&member.snapshots).lock_owned().await;
-        let (vote, position) = (wire::read_vote(chunk.vote), chunk.position.unwrap_or_default());
-        if vote.committed && chunk.position.is_some() && !self.check_past(vote.leader_id.term, [position]) {
-            return Err(io::Error::other("the follower has applied entries that the snapshot lacks"));
-        }
-        let own_vote = member.raft.metrics().borrow_watched().vote;
-        // The second condition holds if the response to the last chunk was lost.
-        if own_vote > vote || (own_vote == vote && self.inner.store.durable_position().index >= position.index) {
-            return Ok(Outcome::Finished(wire::write_vote(own_vote)));
-        }
-        self.check_may_overwrite()?;
-        let (snapshot, _receiver) =
-            member.log.snapshot_thread().run(move || Ok((receiver.receive(&chunk)?, receiver))).await?;
-        let Some(mut snapshot) = snapshot else { return Ok(Outcome::Stored(pb::Empty {})) };
-        if !vote.committed
-            || position.term > vote.leader_id.term
-            || snapshot.meta.last_log_id != wire::read_position(position)
-        {
-            return Err(io::Error::other("the log position of the snapshot does not match the request"));
-        }
-        self.compare_with_snapshot(vote.leader_id.voted_for, &mut snapshot.snapshot).await;
-        self.check_may_overwrite()?;
-        let response = member.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
-        Ok(Outcome::Finished(wire::write_vote(response.vote)))
     }
 }

@@ -41,6 +41,7 @@ pub(super) fn write_append(request: &AppendEntriesRequest<TypeConfig>) -> pb::Ap
         previous: request.prev_log_id.map(write_position),
         entries: entries.map(|LogEntry { term, kind, data, .. }| pb::Entry { term, kind, data }).collect(),
         committed: request.leader_commit.map(write_position),
+        durable_index: 0,
     }
 }
 
@@ -49,7 +50,8 @@ pub(super) fn read_append(request: pb::AppendRequest) -> io::Result<AppendEntrie
     let (vote, previous) = (read_vote(request.vote), request.previous.unwrap_or_default());
     let terms = request.entries.iter().map(|entry| entry.term);
     let is_in_order = [previous.term].into_iter().chain(terms).chain([vote.leader_id.term]).is_sorted();
-    if !vote.committed || !is_in_order || previous.index > u64::MAX / 2 {
+    let announces_unsent = request.durable_index > previous.index.saturating_add(request.entries.len() as u64);
+    if !vote.committed || !is_in_order || previous.index > u64::MAX / 2 || announces_unsent {
         return Err(io::Error::other("the vote or the log positions of the request are invalid"));
     }
     let entries = request.entries.into_iter().zip(previous.index + 1..);
@@ -61,6 +63,11 @@ pub(super) fn read_append(request: pb::AppendRequest) -> io::Result<AppendEntrie
         entries: entries.collect::<Result<_, _>>()?,
         leader_commit: request.committed.and_then(read_position),
     })
+}
+
+/// Returns the entry that a request announces as durable on the leader.
+pub(super) fn read_announcement(request: &pb::AppendRequest) -> Option<LogId> {
+    read_position(pb::Position { term: request.vote?.term, index: request.durable_index })
 }
 
 pub(super) fn write_append_result(result: AppendResult<TypeConfig>) -> HintedResponse {

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::sync::oneshot;
 
-use crate::{base::sync::Mutex, cluster::consensus::types::ProposalBatch};
+use crate::{base::sync::Mutex, cluster::consensus::batch::ProposalBatch};
 
 /// Outcome of an attempt to propose a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -47,7 +47,7 @@ impl Tasks {
             if is_refused {
                 self.store.free_space();
             }
-            if let Some(transfer) = self.snapshots.try_lock().ok().and_then(|mut receiver| receiver.take_abandoned()) {
+            if let Some(transfer) = self.snapshots.try_lock().ok().and_then(|queue| queue.take_abandoned()) {
                 let remove = move || {
                     drop(transfer);
                     Ok(())

@@ -1,7 +1,8 @@
 //! Threads for snapshot I/O, for reading old log entries, and for long applies. None of these may delay heartbeats.
 
-use std::{io, sync::mpsc, thread};
+use std::{future::ready, io, sync::mpsc, thread};
 
+use futures_util::{FutureExt as _, future::Either};
 use tokio::sync::oneshot;
 
 use crate::base::background;
@@ -47,15 +48,19 @@ impl DiskThread {
         let _ = ended.recv();
     }
 
-    /// Runs a job after all earlier ones. Dropping the future does not cancel the job.
-    pub(in crate::cluster::consensus) async fn run<T: Send + 'static>(
+    /// Queues a job behind all earlier ones, and returns its result. Dropping the future does not cancel the job.
+    pub(in crate::cluster::consensus) fn run<T, F>(
         &self,
-        job: impl FnOnce() -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
-        let Some(jobs) = &self.jobs else { return job() };
+        job: F,
+    ) -> impl Future<Output = io::Result<T>> + Send + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce() -> io::Result<T> + Send + 'static,
+    {
+        let Some(jobs) = &self.jobs else { return Either::Left(ready(job())) };
         let (sender, result) = oneshot::channel();
-        let ended = || io::Error::other("a disk thread has ended");
-        jobs.send(Box::new(move || drop(sender.send(job())))).map_err(|_| ended())?;
-        result.await.map_err(|_| ended())?
+        // If the thread has ended, the job drops its sender.
+        drop(jobs.send(Box::new(move || drop(sender.send(job())))));
+        Either::Right(result.map(|result| result.map_err(|_| io::Error::other("a disk thread has ended"))?))
     }
 }

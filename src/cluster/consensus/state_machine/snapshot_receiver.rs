@@ -30,7 +30,7 @@ use crate::{
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Receives one snapshot at a time. A new transfer replaces an incomplete one.
-pub(in crate::cluster::consensus) struct SnapshotReceiver {
+pub(super) struct SnapshotReceiver {
     disk: Arc<dyn Disk>,
     store: Store,
     transfer: Option<Transfer>,
@@ -71,12 +71,12 @@ impl Transfer {
 }
 
 impl SnapshotReceiver {
-    pub(in crate::cluster::consensus) fn new(disk: Arc<dyn Disk>, store: Store) -> SnapshotReceiver {
+    pub(super) fn new(disk: Arc<dyn Disk>, store: Store) -> SnapshotReceiver {
         SnapshotReceiver { disk, store, transfer: None, refused_at_bytes: 0 }
     }
 
     /// Stores a chunk, and returns the snapshot if it is complete. Waits for the disk. An error ends the transfer.
-    pub(in crate::cluster::consensus) fn receive(&mut self, chunk: &SnapshotChunk) -> io::Result<Option<Snapshot>> {
+    pub(super) fn receive(&mut self, chunk: &SnapshotChunk) -> io::Result<Option<Snapshot>> {
         let mut transfer = match self.transfer.take().filter(|transfer| transfer.id == chunk.transfer_id) {
             Some(transfer) => transfer,
             None if chunk.offset == 0 => self.begin(chunk)?,
@@ -109,12 +109,12 @@ impl SnapshotReceiver {
         self.store.file_absence().map_or(Ok(Some(snapshot)), |absence| Err(io::Error::other(absence)))
     }
 
-    pub(in crate::cluster::consensus) fn has_transfer(&self) -> bool {
+    pub(super) fn has_transfer(&self) -> bool {
         self.transfer.is_some()
     }
 
     /// Removes a transfer that its leader has given up. Dropping the result deletes the file.
-    pub(in crate::cluster::consensus) fn take_abandoned(&mut self) -> Option<impl Send + use<>> {
+    pub(super) fn take_abandoned(&mut self) -> Option<impl Send + use<>> {
         self.transfer.take_if(|transfer| transfer.last_chunk_at.elapsed() > 2 * CHUNK_WAIT_MAX)
     }
 

@@ -1,24 +1,25 @@
 //! Sends a snapshot to a follower.
 //!
-//! The leader sends one chunk at a time, and repeats it after a network error. Meanwhile, it reads and compresses the
-//! next chunk. The hash covers the chunks as they travel, and each compressed chunk has a checksum of its plain bytes.
+//! The leader sends one chunk at a time, and repeats it after a network error. Meanwhile, it reads the next chunks. The
+//! hash covers the chunks as they travel, and each compressed chunk has a checksum of its plain bytes.
 
-use std::{io, time::Duration};
+use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::try_join;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 
 use super::{
     disk_thread::DiskThread,
     snapshot::{CHUNK_WAIT_MAX, LARGE_CHUNK_BYTES, Snapshot, SnapshotData},
+    snapshot_compression::CompressionChoice,
 };
 use crate::{
     base::{
         compression::{self, Compressor},
         proto::peerpb::{PackedChunk, SnapshotChunk, snapshot_response::Outcome},
         sha256::Sha256,
+        sync::Mutex,
     },
     cluster::consensus::{
         network::{
@@ -35,6 +36,8 @@ const SMALL_CHUNK_BYTES: usize = 128 << 10;
 /// After a chunk that took longer than this, later ones are small, because the follower drops a transfer if a chunk
 /// takes a minute.
 const SLOW_CHUNK_MIN: Duration = Duration::from_secs(5);
+/// Number of chunks that are read while an earlier one travels. With one, the reader would pause after each chunk.
+const READ_AHEAD_CHUNKS: usize = 2;
 /// Time that the follower may take to check and install the file, without the time to read it.
 const INSTALL_WAIT_MAX: Duration = Duration::from_secs(600);
 /// Slowest rate at which a follower can check a file within its time limit.
@@ -84,8 +87,14 @@ async fn send_chunks(
     (file, offer): (FileSnapshot, SnapshotChunk),
     mut outcome: Option<Outcome>,
 ) -> io::Result<(Vote, usize)> {
-    let (mut bytes, mut sent_bytes, mut is_complete) = (SMALL_CHUNK_BYTES, 0, false);
-    let mut reader = disk_thread.run(move || ChunkReader::new(file, offer)?.advance(bytes)).await?;
+    let total_bytes = offer.total_bytes;
+    let reader = Arc::new(Mutex::new(disk_thread.run(move || ChunkReader::new(file, offer)).await?));
+    let read = |bytes: usize, compresses: bool| {
+        let reader = Arc::clone(&reader);
+        (bytes, compresses, disk_thread.run(move || reader.lock().next(bytes, compresses)))
+    };
+    let (mut choice, mut read_ahead, mut read_end) = (CompressionChoice::new(), VecDeque::new(), 0);
+    let (mut next_bytes, mut sent_bytes, mut is_complete) = (SMALL_CHUNK_BYTES, 0, false);
     loop {
         match outcome {
             Some(Outcome::Stored(_)) if !is_complete => {}
@@ -93,14 +102,22 @@ async fn send_chunks(
             Some(Outcome::Failed(reason)) => return Err(io::Error::other(reason)),
             _ => return Err(io::Error::other(unexpected())),
         }
-        let (chunk, started) = (reader.chunk.clone(), Instant::now());
+        let started = Instant::now();
+        while read_ahead.len() <= READ_AHEAD_CHUNKS && read_end <= total_bytes {
+            read_ahead.push_back(read(next_bytes, choice.compresses()));
+            read_end += next_bytes as u64;
+        }
+        let (bytes, compresses, chunk) =
+            read_ahead.pop_front().expect("the last chunk reaches beyond the end of the file");
+        let chunk = chunk.await?;
+        let end = chunk.offset + bytes as u64;
         is_complete = !chunk.sha256.is_empty();
         sent_bytes += chunk.data.len();
-        let next = disk_thread.run(move || if is_complete { Ok(reader) } else { reader.advance(bytes) });
-        (reader, outcome) = try_join(next, deliver(peer, chunk)).await?;
+        outcome = deliver(peer, chunk).await?;
+        choice.record(compresses, bytes as u64, started.elapsed());
         // A burst can make the first chunks fast on a slow network.
-        let is_large = reader.chunk.offset >= LARGE_CHUNK_BYTES as u64 && started.elapsed() < SLOW_CHUNK_MIN;
-        bytes = if is_large { LARGE_CHUNK_BYTES } else { SMALL_CHUNK_BYTES };
+        let is_large = end >= LARGE_CHUNK_BYTES as u64 && started.elapsed() < SLOW_CHUNK_MIN;
+        next_bytes = if is_large { LARGE_CHUNK_BYTES } else { SMALL_CHUNK_BYTES };
     }
 }
 
@@ -128,7 +145,7 @@ fn time_limit(chunk: &SnapshotChunk) -> Duration {
 
 struct ChunkReader {
     file: FileSnapshot,
-    chunk: SnapshotChunk,
+    offer: SnapshotChunk,
     /// Position of the next chunk in the file.
     offset: u64,
     sha256: Sha256,
@@ -139,27 +156,24 @@ struct ChunkReader {
 impl ChunkReader {
     fn new(file: FileSnapshot, offer: SnapshotChunk) -> io::Result<ChunkReader> {
         let (leaves, compressor) = (file.key_leaves().map_err(io::Error::other)?, Compressor::default());
-        Ok(ChunkReader { file, chunk: offer, offset: 0, sha256: Sha256::new(), leaves, compressor })
+        Ok(ChunkReader { file, offer, offset: 0, sha256: Sha256::new(), leaves, compressor })
     }
 
-    /// Replaces the chunk with the next one.
-    fn advance(mut self, bytes: usize) -> io::Result<ChunkReader> {
-        let mut part = vec![0; bytes];
-        let read = self.file.read(self.offset, &mut part).map_err(io::Error::other)?;
+    /// Returns the chunk with the next `bytes` of the file.
+    fn next(&mut self, bytes: usize, compresses: bool) -> io::Result<SnapshotChunk> {
+        let (offset, mut part) = (self.offset, vec![0; bytes]);
+        let read = self.file.read(offset, &mut part).map_err(io::Error::other)?;
         part.truncate(read);
-        self.chunk.offset = self.offset;
-        self.chunk.data = self.pack(part);
+        let data = self.pack(part, compresses);
         self.offset += read as u64;
-        self.sha256.update(&self.chunk.data);
-        if read < bytes {
-            self.chunk.sha256 = Bytes::copy_from_slice(&self.sha256.finish());
-        }
-        Ok(self)
+        self.sha256.update(&data);
+        let sha256 = if read < bytes { Bytes::copy_from_slice(&self.sha256.finish()) } else { Bytes::new() };
+        Ok(SnapshotChunk { offset, data, sha256, ..self.offer.clone() })
     }
 
-    fn pack(&mut self, part: Vec<u8>) -> Bytes {
+    fn pack(&mut self, part: Vec<u8>, compresses: bool) -> Bytes {
         let leaves = self.leaves.within(self.offset, part.len() as u64);
-        let frame = compression::may_shrink(&part).then(|| self.compressor.compress(&part)).flatten();
+        let frame = (compresses && compression::may_shrink(&part)).then(|| self.compressor.compress(&part)).flatten();
         let is_compressed = frame.is_some();
         PackedChunk { data: frame.unwrap_or(part).into(), is_compressed, leaves }.encode_to_vec().into()
     }

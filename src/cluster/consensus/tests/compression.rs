@@ -9,7 +9,7 @@ use crate::{
         compression::Compressor,
         proto::revgatepb::{Command, command::Request},
     },
-    cluster::consensus::{compressed_commands::CompressorPool, types::ProposalBatch},
+    cluster::consensus::{batch::ProposalBatch, compressed_commands::CompressorPool},
     store::apply::fixture::{command, put},
 };
 

@@ -8,18 +8,19 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::super::{
+    batch::{DecodedBudget, ProposalBatch},
     member_status::MemberStatus,
     proposer::{ProposalCost, proposal_queue},
     types::{
-        Entry, LeaderId, Membership, Payload, ProposalBatch, StoredMembership, Vote, decode_entry,
-        decode_stored_membership, decode_vote, encode_entry, encode_stored_membership, encode_vote, log_id_of,
-        position_of,
+        Entry, LeaderId, Membership, Payload, StoredMembership, Vote, decode_entry, decode_stored_membership,
+        decode_vote, encode_entry, encode_stored_membership, encode_vote, log_id_of, position_of,
     },
 };
 use crate::{
     base::{
         clock::{SourcedTime, TimeSource},
         error::ApiError,
+        memory::BATCH_BYTES_MAX,
         metrics::Metrics,
         proto::revgatepb::{Command, command::Request},
     },
@@ -143,9 +144,33 @@ fn a_batch_encodes_its_commands_as_nested_messages() {
 }
 
 #[test]
-fn a_batch_with_a_malformed_command_fails_to_decode() {
-    let batch = ProposalBatch::new(&[b"\xff\xff".to_vec()], Vec::new(), None);
-    assert!(ProposalBatch::decode(batch.encoded().clone()).is_err());
+fn a_batch_with_a_malformed_command_fails_its_check() {
+    for padding in [0, BATCH_BYTES_MAX] {
+        let padded = command(put("a", &"1".repeat(padding))).encode_to_vec();
+        let batch = ProposalBatch::new(&[padded, b"\xff\xff".to_vec()], Vec::new(), None);
+        assert!(batch.inspect(&DecodedBudget::default(), |_| ()).is_err() && batch.take_commands().is_err());
+    }
+}
+
+#[test]
+fn checked_commands_are_kept_for_apply_within_a_budget() {
+    let value_of = |commands: &[Command]| match &commands[0].request {
+        Some(Request::Put(put)) => put.value.clone(),
+        _ => panic!("not a put"),
+    };
+    let budget = DecodedBudget::default();
+    let check = || {
+        let batch = batch_of(&[command(put("a", &"1".repeat(BATCH_BYTES_MAX / 2)))]);
+        (batch.inspect(&budget, value_of).unwrap(), batch)
+    };
+    let is_kept = |(checked, batch): &(Bytes, ProposalBatch)| {
+        let applied = value_of(&batch.take_commands().unwrap());
+        assert!(applied == checked && !batch.encoded().as_ptr_range().contains(&applied.as_ptr()));
+        applied.as_ptr() == checked.as_ptr()
+    };
+    let checked = [check(), check()];
+    assert_eq!(checked.each_ref().map(is_kept), [true, false]);
+    assert!(is_kept(&check()), "apply returns the budget");
 }
 
 #[test]

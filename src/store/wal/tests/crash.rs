@@ -97,15 +97,16 @@ fn options(run: usize) -> Options {
     Options { purged_segments_kept: run % 2, ..SMALL }
 }
 
-fn work(disk: &SimDisk, dir: &Path, may_refuse: bool) {
-    if let Err(error) = try_work(disk, dir) {
+fn work<const IS_REUSING: bool>(disk: &SimDisk, dir: &Path, may_refuse: bool) {
+    if let Err(error) = try_work(disk, dir, IS_REUSING) {
         assert!(may_refuse, "{error}");
     }
 }
 
-fn try_work(disk: &SimDisk, dir: &Path) -> Result<(), WalError> {
-    let (wal, recovered) =
-        open_on(Arc::new(disk.clone()), &dir.join("member/wal"), 1, options(disk.expected_steps().confirmed))?;
+fn try_work(disk: &SimDisk, dir: &Path, is_reusing: bool) -> Result<(), WalError> {
+    let options = options(if is_reusing { 1 } else { disk.expected_steps().confirmed });
+    let (wal, recovered) = open_on(Arc::new(disk.clone()), &dir.join("member/wal"), 1, options)?;
+    wal.reuse_segments_if(Box::new(move || is_reusing));
     disk.restarted(count_recovered_steps(&recovered, &disk.expected_steps()).unwrap());
     for group in 0..GROUPS {
         let (sender, outcomes) = mpsc::channel();
@@ -161,7 +162,8 @@ fn check(state: &CrashState<'_>) -> Result<(), String> {
     again.losses.into_iter().next().map_or(Ok(()), |loss| Err(format!("after another power cut: {loss}")))
 }
 
-const WORKLOAD: Workload = Workload { name: "wal", runs: 4, work, check };
+const WORKLOAD: Workload = Workload { name: "wal", runs: 4, work: work::<false>, check };
+const REUSING: Workload = Workload { name: "wal with reuse", runs: 4, work: work::<true>, check };
 
 #[test]
 #[ignore = "takes several seconds: .ci/run crash"]
@@ -173,6 +175,20 @@ fn acknowledged_records_survive_a_power_cut() {
 #[ignore = "takes several seconds: .ci/run crash"]
 fn acknowledged_records_survive_a_fault_at_any_call() {
     WORKLOAD.assert_survives_faults(7, 20);
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run crash"]
+fn acknowledged_records_survive_a_power_cut_in_reused_segments() {
+    let is_reuse = |op: &&Op| matches!(op, Op::Rename { to, .. } if to.ends_with("2.tmp"));
+    assert!(REUSING.record().ops().iter().filter(is_reuse).count() >= 6);
+    REUSING.assert_survives_power_cuts(crash_states(600, 1));
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run crash"]
+fn acknowledged_records_survive_a_fault_at_any_call_in_reused_segments() {
+    REUSING.assert_survives_faults(7, 20);
 }
 
 /// Checks that these tests detect a log that omits a sync.

@@ -239,11 +239,12 @@ fn append_in_time(wal: &Wal, index: u64, bytes: usize) {
 #[test]
 fn admitted_entries_fit_and_leave_space_for_deletes_whenever_the_disk_fills_up() {
     const SEGMENT_BYTES: usize = 64 << 10;
-    for seed in 0..200 {
+    for seed in 0..400 {
         let mut random = fastrand::Rng::with_seed(seed);
         let (temp, disk) = (crate::store::disk::sim::scratch(), FullDisk::default());
         let options = Options { segment_bytes: SEGMENT_BYTES as u64, ..SMALL };
-        let (wal, _) = open_on(Arc::new(disk.clone()), temp.path(), 1, options).unwrap();
+        let create = if seed < 200 { open_on } else { open_reusing };
+        let (wal, _) = create(Arc::new(disk.clone()), temp.path(), 1, options).unwrap();
         let space = wal.space();
         let (bytes_max, last_free_round) = ((2 * SEGMENT_BYTES) >> random.u32(..5), random.u32(..6));
         let mut last = 0;
@@ -265,4 +266,35 @@ fn admitted_entries_fit_and_leave_space_for_deletes_whenever_the_disk_fills_up()
         wal.close().unwrap();
         assert_eq!(indexes(&open(temp.path(), 1).1), Vec::from_iter(1..=last + 1), "seed {seed}");
     }
+}
+
+#[test]
+fn a_shortened_segment_lasts_for_the_entries_that_were_admitted_before_its_end() {
+    const SEGMENT_BYTES: usize = 64 << 10;
+    let (temp, disk) = (crate::store::disk::sim::scratch(), FullDisk::default());
+    let options = Options { segment_bytes: SEGMENT_BYTES as u64, ..SMALL };
+    let (wal, _) = open_on(Arc::new(disk.clone()), temp.path(), 1, options).unwrap();
+    let space = wal.space();
+    // The second segment becomes much larger than the third.
+    drop(admit(&wal, &space, 8 * SEGMENT_BYTES).unwrap());
+    append_in_time(&wal, 1, SEGMENT_BYTES);
+    append_in_time(&wal, 2, SEGMENT_BYTES);
+    while space.log(|log| log.prepared_bytes) == 0 {
+        std::thread::yield_now();
+    }
+    assert!(wal.writer.lock().shorten_segment());
+    let pending = admit(&wal, &space, 3 * SEGMENT_BYTES).unwrap();
+    disk.set_full(true);
+    append(&wal, Vec::new()).unwrap();
+    append_in_time(&wal, 3, 3 * SEGMENT_BYTES);
+    drop(pending);
+    append_in_time(&wal, 4, 1);
+    wal.close().unwrap();
+    let is_segment = |file: &std::fs::DirEntry| file.path().extension().is_some_and(|end| end == "wal");
+    assert_eq!(
+        std::fs::read_dir(temp.path()).unwrap().flatten().filter(is_segment).count(),
+        3,
+        "the segment has ended"
+    );
+    assert_eq!(indexes(&open(temp.path(), 1).1), [1, 2, 3, 4]);
 }

@@ -6,6 +6,7 @@ mod blocked_disk;
 mod crash;
 mod disk_full;
 mod model;
+mod reuse;
 mod scrub;
 mod torn;
 mod window;
@@ -45,6 +46,16 @@ fn open_on(disk: Arc<dyn Disk>, dir: &Path, from_index: u64, options: Options) -
         SpaceAccount::new(&Metrics::new()),
         &Metrics::new(),
     )
+}
+
+/// Like [`open_on`], for a log that stamps and reuses its segments.
+fn open_reusing(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    from_index: u64,
+    options: Options,
+) -> Result<(Wal, Recovered), WalError> {
+    open_on(disk, dir, from_index, options).inspect(|(wal, _)| wal.reuse_segments_if(Box::new(|| true)))
 }
 
 fn open(dir: &Path, from_index: u64) -> (Wal, Recovered) {

@@ -126,10 +126,12 @@ proptest! {
         steps in proptest::collection::vec(step(), 1..60),
         from_index in 0_u64..60,
         kept in 0_usize..3,
+        is_reusing: bool,
     ) {
         let temp = TempDir::new().unwrap();
         let options = Options { purged_segments_kept: kept, ..SMALL };
-        let reopen = |from_index| open_on(Arc::new(RealDisk), temp.path(), from_index, options.clone()).unwrap();
+        let open = if is_reusing { open_reusing } else { open_on };
+        let reopen = |from_index| open(Arc::new(RealDisk), temp.path(), from_index, options.clone()).unwrap();
         let mut model = Model::default();
         let mut wal = reopen(1).0;
         let mut readable_from = 1;

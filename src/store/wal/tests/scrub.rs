@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use super::*;
 use crate::store::disk::sim::{Call, SimDisk};
 
-fn scrub(wal: &Wal, purged: u64) -> Result<u64, WalError> {
+pub(super) fn scrub(wal: &Wal, purged: u64) -> Result<u64, WalError> {
     let (mut scrub, mut total) = (wal.entry_reader().scrub(purged), 0);
     while let Some(bytes) = scrub.step()? {
         total += bytes;

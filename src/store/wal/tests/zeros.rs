@@ -209,6 +209,20 @@ fn a_failed_creation_on_a_full_disk_leaves_no_files() {
 }
 
 #[test]
+fn the_parts_of_a_large_write_share_no_sector() {
+    let dir = scratch();
+    let disk = SimDisk::recording(dir.path());
+    let (wal, _) =
+        open_on(Arc::new(disk.clone()), dir.path(), 1, Options { segment_bytes: 64 << 20, ..LARGE }).unwrap();
+    append(&wal, vec![entry(1, vec![0xee; 5 << 20])]).unwrap();
+    let starts = Vec::from_iter(disk.recorded().ops().iter().filter_map(|op| match op {
+        Op::Write { offset, bytes, .. } if bytes[0] == 0xee => Some(offset % 512),
+        _ => None,
+    }));
+    assert_eq!(starts, [0, 0]);
+}
+
+#[test]
 fn a_start_writes_only_what_a_failed_sync_can_have_left_in_doubt() {
     const DOUBTFUL_BYTES: usize = 2 << 20;
     let dir = scratch();
