@@ -14,8 +14,8 @@ from pathlib import Path
 from disks.stores import servers, start
 from disks.volume import Volume
 from infrastructure.cloud_volume import cpu_limit
-from kit.client import Client, revision_of, until
-from kit.launcher import Member, form_cluster, start_all
+from kit.client import Client, RequestFailed, revision_of, until
+from kit.launcher import HOST, Member, form_cluster, reserve_port, start_all
 from large_store.members import data_file, repeating
 
 from control_plane import load
@@ -27,10 +27,10 @@ MAP_BYTES = 8 << 30
 
 
 @contextlib.contextmanager
-def members_in(root: Path, command: list[str], count: int) -> Iterator[list[Member]]:
+def members_in(root: Path, command: list[str], count: int, first_number: int = 0) -> Iterator[list[Member]]:
     """Yields members that are not started, and deletes their data afterwards."""
     with contextlib.ExitStack() as stack:
-        members = [Member(command, root / f"m{number}") for number in range(count)]
+        members = [Member(command, root / f"m{first_number + number}") for number in range(count)]
         for member in members:
             stack.callback(shutil.rmtree, member.data_dir, ignore_errors=True)
             stack.callback(member.close)
@@ -130,6 +130,40 @@ def evict(path: Path) -> None:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
+def cache(path: Path) -> None:
+    with path.open("rb", 0) as file:
+        while file.read(1 << 20):
+            pass
+
+
+def add_learner(first: Member, second: Member) -> int:
+    """Adds a member to the cluster of `first`, and returns its ID. Does not start it."""
+    add = {"peerURLs": [second.peer_url], "isLearner": True}
+    added = until(lambda: Client(first.port).call("cluster/member/add", **add), "the member is added")
+    form_cluster([first, second])
+    second.command.append("--initial-cluster-state=existing")
+    return int(added["member"]["ID"])
+
+
+def seconds_to_catch_up(first: Member, second: Member) -> float:
+    """Starts a new member, and waits until it has the data of `first`."""
+    with reserve_port() as placeholder:
+        # A new member of etcd often serves its clients only after a timeout of 7 s, which is no part of the transfer.
+        metrics = Client(placeholder.getsockname()[1])
+        second.command.append(f"--listen-metrics-urls=http://{HOST}:{metrics.port}")
+        wanted, began = revision(first), time.monotonic()
+        second.start()
+
+        def has_caught_up() -> bool:
+            second.assert_running()
+            with contextlib.suppress(RequestFailed):
+                return metrics.metric("etcd_debugging_mvcc_current_revision") >= wanted
+            return False
+
+        until(has_caught_up, f"{second.name} has caught up", 0.1, TASK_SECONDS_MAX, tolerate=())
+        return time.monotonic() - began
+
+
 def large(root: Path, command: list[str], options: argparse.Namespace) -> Figures:
     """Adds a member to a store of pods, and starts the first one without its data file in the page cache."""
     with members_in(root, command, 2) as [first, second]:
@@ -137,18 +171,10 @@ def large(root: Path, command: list[str], options: argparse.Namespace) -> Figure
         values_bytes = load.fill([first.run()], pods=int(options.gigabytes * 1e9 / load.POD_BYTES))["bytes"]
         path = data_file(first)
         # Every program sends its file from the page cache.
-        with path.open("rb", 0) as file:
-            while file.read(1 << 20):
-                pass
-        add = {"peerURLs": [second.peer_url], "isLearner": True}
-        until(lambda: Client(first.port).call("cluster/member/add", **add), "the member is added")
-        form_cluster([first, second])
-        second.command.append("--initial-cluster-state=existing")
-        wanted, began, before = revision(first), time.monotonic(), first.cpu_seconds()
-        # Without a further entry after its snapshot, a new member of etcd can refuse its own announcement for ever.
-        with repeating(lambda: Client(first.port).put("heartbeat"), 0.2):
-            wait_for_revision(second.start(), wanted)
-        yield "a new member, s", time.monotonic() - began
+        cache(path)
+        add_learner(first, second)
+        before = first.cpu_seconds()
+        yield "a new member, s", seconds_to_catch_up(first, second)
         yield "CPU time of both members for it, s", first.cpu_seconds() - before + second.cpu_seconds()
         yield "bytes to it for each byte of values", sent_bytes(first, second) / values_bytes
 

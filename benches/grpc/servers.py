@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from infrastructure.delay_proxy import DelayProxy
 from kit.launcher import HOST, Member, Process, form_cluster, free_port
 
 # The key that gets read.
@@ -37,7 +38,8 @@ class Certificates:
         ca, cert, key = f"{work}/ca.crt", f"{work}/store.crt", f"{work}/store.key"
         flags = [f"cert-file={cert}", f"key-file={key}", f"trusted-ca-file={ca}", "client-cert-auth"]
         self.member_flags = [prefix + flag for prefix in ("--", "--peer-") for flag in flags]
-        self.tool_flags = [f"--cacert={ca}", f"--cert={cert}", f"--key={key}"]
+        self.client_files = {"cacert": ca, "cert": cert, "key": key}
+        self.tool_flags = [f"--{name}={file}" for name, file in self.client_files.items()]
         self.context = ssl.create_default_context(cafile=ca)
         self.context.load_cert_chain(cert, key)
 
@@ -62,8 +64,10 @@ class Service:
 
 
 @contextlib.contextmanager
-def cluster(command: str, size: int, tls: Certificates | None, connect_to: str) -> Iterator[Service]:
-    """Starts a cluster that contains KEY. Fails at the end if the leader has changed."""
+def running_members(
+    command: Sequence[str], size: int, tls: Certificates | None, round_trip_seconds: float = 0
+) -> Iterator[list[Member]]:
+    """Yields a cluster that contains KEY, with its leader first. Fails at the end if the leader has changed."""
 
     def call(member: Member, path: str, **fields: bytes) -> Any:
         body = json.dumps({name: base64.b64encode(value).decode() for name, value in fields.items()}).encode()
@@ -80,7 +84,10 @@ def cluster(command: str, size: int, tls: Certificates | None, connect_to: str) 
 
     with tempfile.TemporaryDirectory() as work, contextlib.ExitStack() as stack:
         scheme, flags = ("https", tls.member_flags) if tls else ("http", [])
-        members = [Member(shlex.split(command) + flags, f"{work}/m{number}", scheme, scheme) for number in range(size)]
+        members = [Member([*command, *flags], f"{work}/m{number}", scheme, scheme) for number in range(size)]
+        for member in members if round_trip_seconds else []:
+            proxy = stack.enter_context(contextlib.closing(DelayProxy(member.peer_port, round_trip_seconds)))
+            member.peer_url = f"{scheme}://{HOST}:{proxy.port}"
         form_cluster(members)
         for member in members:
             stack.callback(member.close)
@@ -88,11 +95,17 @@ def cluster(command: str, size: int, tls: Certificates | None, connect_to: str) 
         members[0].wait_ready(lambda: leader() and all(call(m, "kv/put", key=KEY, value=bytes(256)) for m in members))
         first = leader()
         members.sort(key=lambda member: member is not first)
+        yield members
+        assert leader() is first, f"the leader of {shlex.join(command)} changed during the measurement"
+
+
+@contextlib.contextmanager
+def cluster(command: str, size: int, tls: Certificates | None, connect_to: str) -> Iterator[Service]:
+    with running_members(shlex.split(command), size, tls) as members:
         targets = {"leader": members[:1], "follower": members[-1:], "all": members}[connect_to]
         endpoints = "--endpoints=" + ",".join(member.url for member in targets)
         pids, ports = [m.child.pid for m in members if m.child], [member.peer_port for member in members]
         yield Service(pids, [endpoints, *(tls.tool_flags if tls else [])], ports, members[-1].url)
-        assert leader() is first, f"the leader of {command} changed during the measurement"
 
 
 @contextlib.contextmanager

@@ -41,6 +41,14 @@ peers_are_compared() {
         [ "$(grep -cE '^\|[^|]*\| [a-z][a-z ]* \| [0-9]' "$WORK/peers.md")" -eq 33 ]
 }
 
+# True if each row of the path of Kubernetes has a figure for both servers, and a ratio.
+kubernetes_path_is_compared() {
+    benches/run kubernetes_path "$REVGATE" --etcd "$etcd" --rounds 1 --seconds 1 --gigabytes 0.2 | tee "$WORK/path.md" &&
+        [ "$(grep -cE '^\| `[a-z-]+` \|[^|]+(\| [0-9][0-9.,]* ){3}\|$' "$WORK/path.md")" -eq 14 ]
+}
+
+# The model of a volume needs root.
+if [ "$EUID" -eq 0 ] && [ -e /dev/fuse ]; then check "the path of Kubernetes is compared" kubernetes_path_is_compared; fi
 check "other stores are compared" peers_are_compared
 check "the benchmark writes a report" "${benchmark[@]}" --etcd "$etcd" --older "$REVGATE" --out "$WORK/all"
 check "the report is complete" report_is_complete

@@ -5,8 +5,6 @@ package main
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -21,6 +19,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	etcd "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 )
@@ -37,6 +36,8 @@ var (
 	encrypted = flag.Bool("encrypted", false, "values that do not compress")
 	failover  = flag.Bool("failover", false, "each API server uses all endpoints, and repeats a write that fails")
 	cacert    = flag.String("cacert", "", "file with the authority of https endpoints")
+	cert      = flag.String("cert", "", "file with the certificate of the client")
+	certKey   = flag.String("key", "", "file with the key of that certificate")
 	ctx       = context.Background()
 	pool      []byte
 	mu        sync.Mutex
@@ -74,11 +75,22 @@ func makePool() []byte {
 	return bytes
 }
 
+func randomValue(size int) string {
+	at := rand.Intn(len(pool) - size)
+	return string(pool[at : at+size])
+}
+
 func record(name string, began time.Time) {
 	took := time.Since(began)
 	mu.Lock()
 	times[name] = append(times[name], took)
 	mu.Unlock()
+}
+
+func recordWrite(began time.Time, size int) {
+	record("write", began)
+	writes.Add(1)
+	written.Add(int64(size))
 }
 
 func failed(err error) bool {
@@ -108,23 +120,27 @@ type cache struct {
 	changed *sync.Cond
 }
 
-func newCache(endpoint, resource string) *cache {
+func connect(endpoint string) *etcd.Client {
 	config := etcd.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop()}
 	if *failover {
 		config.Endpoints = strings.Split(*endpoints, ",")
 	}
 	if *cacert != "" {
-		authority, err := os.ReadFile(*cacert)
-		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
-		if err != nil || !config.TLS.RootCAs.AppendCertsFromPEM(authority) {
-			panic(fmt.Sprintf("%s has no certificate: %v", *cacert, err))
+		var err error
+		files := transport.TLSInfo{TrustedCAFile: *cacert, CertFile: *cert, KeyFile: *certKey}
+		if config.TLS, err = files.ClientConfig(); err != nil {
+			panic(err)
 		}
 	}
 	client, err := etcd.New(config)
 	if err != nil {
 		panic(err)
 	}
-	return &cache{client: client, prefix: "/registry/" + resource + "/", changed: sync.NewCond(&sync.Mutex{})}
+	return client
+}
+
+func newCache(endpoint, resource string) *cache {
+	return &cache{client: connect(endpoint), prefix: "/registry/" + resource + "/", changed: sync.NewCond(&sync.Mutex{})}
 }
 
 func (c *cache) revision() (int64, error) {
@@ -196,8 +212,7 @@ func (c *cache) write(name string, revision int64, size int, options ...etcd.OpO
 	key := c.prefix + name
 	op := etcd.OpDelete(key)
 	if size > 0 {
-		at := rand.Intn(len(pool) - size)
-		op = etcd.OpPut(key, string(pool[at:at+size]), options...)
+		op = etcd.OpPut(key, randomValue(size), options...)
 	}
 	txn := c.client.Txn(ctx).If(etcd.Compare(etcd.ModRevision(key), "=", revision)).Then(op)
 	if revision != 0 {
@@ -214,9 +229,7 @@ func (c *cache) write(name string, revision int64, size int, options ...etcd.OpO
 		}
 		return 0
 	}
-	record("write", began)
-	writes.Add(1)
-	written.Add(int64(size))
+	recordWrite(began, size)
 	return response.Header.Revision
 }
 
@@ -264,6 +277,15 @@ func (l *eventLease) next(client *etcd.Client) etcd.LeaseID {
 	return l.id
 }
 
+// begin discards the figures of the fill, and returns the start of the load.
+func begin() time.Time {
+	clear(times)
+	writes.Store(0)
+	written.Store(0)
+	fmt.Println("begin")
+	return time.Now()
+}
+
 func report(took time.Duration) {
 	figures := map[string]any{"seconds": took.Seconds(), "writes": writes.Load(), "bytes": written.Load(), "failures": failures.Load(), "retries": retries.Load(), "lost_watches": lost.Load()}
 	for name, list := range times {
@@ -279,6 +301,10 @@ func main() {
 	flag.Parse()
 	pool = makePool()
 	urls := strings.Split(*endpoints, ",")
+	if *writers > 0 {
+		runWriters(urls)
+		return
+	}
 	caches := map[string][]*cache{}
 	for _, resource := range []string{"leases", "minions", "pods", "events", "configmaps"} {
 		for _, url := range urls {
@@ -301,11 +327,7 @@ func main() {
 			}
 		}
 	}
-	clear(times)
-	writes.Store(0)
-	written.Store(0)
-	fmt.Println("begin")
-	began = time.Now()
+	began = begin()
 	end := began.Add(time.Duration(*seconds) * time.Second)
 
 	interrupted, stop := signal.NotifyContext(ctx, os.Interrupt)

@@ -1,0 +1,1 @@
+"""The path that Kubernetes uses, against etcd."""
