@@ -42,6 +42,13 @@ impl EntryCache {
         let own = sample_of(self.slice(sample.index.checked_sub(1)?, sample.index).next()?);
         (own.term == sample.term).then_some(own == *sample)
     }
+
+    /// Returns true if this log has the sampled entry at `index`, and no sample before it differs.
+    fn has_sampled(&self, index: u64, samples: &[EntrySample]) -> bool {
+        let mut compared = samples.iter().take(SAMPLES_MAX).filter(|sample| sample.index <= index);
+        compared.clone().any(|sample| sample.index == index && self.matches(sample) == Some(true))
+            && compared.all(|sample| self.matches(sample) != Some(false))
+    }
 }
 
 impl Consensus {
@@ -58,6 +65,11 @@ impl Consensus {
         let (applied, cache) = (self.inner.member.status.applied(), self.inner.member.log.cache());
         let comparable = samples.iter().take(SAMPLES_MAX).filter(|sample| sample.index <= applied);
         comparable.filter_map(|sample| cache.matches(sample)).reduce(|all, next| all && next)
+    }
+
+    /// Returns true if the log has the entry of another member at `index`, whether it is applied or not.
+    pub(crate) fn has_logged(&self, index: u64, samples: &[EntrySample]) -> bool {
+        self.inner.member.log.cache().has_sampled(index, samples)
     }
 
     /// Stops the member and returns false if its log differs from the samples or the entries of the leader of `term`.
@@ -110,6 +122,19 @@ mod tests {
         assert_eq!(indexes(11), [10, 11, 12, 13, 14, 15, 17, 18, 19, 20]);
         assert_eq!(indexes(19), [16, 17, 18, 19, 20]);
         assert_eq!(indexes(0), [17, 18, 19, 20]);
+    }
+
+    #[test]
+    fn a_log_has_an_entry_only_if_its_sample_and_those_before_it_agree() {
+        let own = log(3, 10..=20);
+        let samples = own.samples(15);
+        let with_other_id_at = |index| {
+            let change = |sample: &EntrySample| sample.batch_id ^ u64::from(sample.index == index);
+            Vec::from_iter(samples.iter().map(|sample| EntrySample { batch_id: change(sample), ..*sample }))
+        };
+        assert_eq!([14, 15, 16].map(|index| own.has_sampled(15, &with_other_id_at(index))), [false, false, true]);
+        assert!(!own.has_sampled(15, &[]) && !own.has_sampled(21, &samples));
+        assert!(!log(3, 10..=20).has_sampled(15, &samples) && !log(4, 10..=20).has_sampled(15, &samples));
     }
 
     #[test]

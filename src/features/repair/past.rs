@@ -96,6 +96,7 @@ pub(crate) fn describe_past(core: &Core, request: &PastRequest) -> PastResponse 
         may_yield,
         has_other_entries: matches_samples == Some(false) || lacks_changes,
         lacks_samples: matches_samples.is_none() && !request.samples.is_empty(),
+        has_logged_applied: core.consensus.has_logged(request.applied_index, &request.samples),
     }
 }
 
@@ -179,14 +180,14 @@ impl Past {
         F: Future<Output = Vec<PastResponse>>,
     {
         let comparable = Vec::from_iter(others.iter().filter(|other| self.later_start(other).is_none()).cloned());
-        if comparable.len() < voters / 2 || !self.is_applied_by(&comparable) {
+        if comparable.len() < voters / 2 || !self.is_held_by(&comparable) {
             return false;
         }
         for other in others {
             let Some(start) = self.later_start(other) else { continue };
             let extended = Past { last: Some(start), ..self.clone() };
             let witnesses = ask(extended.clone()).await;
-            let has_both = |witness| self.is_applied_by(slice::from_ref(witness)) && extended.is_contained_in(witness);
+            let has_both = |witness| self.is_held_by(slice::from_ref(witness)) && extended.is_contained_in(witness);
             if !witnesses.iter().any(has_both) {
                 return false;
             }
@@ -201,11 +202,14 @@ impl Past {
         is_later.then_some(LogPosition { term, index })
     }
 
-    /// Returns true if the other members have applied every entry that this one has applied.
-    fn is_applied_by(&self, others: &[PastResponse]) -> bool {
+    /// Returns true if the other members have every entry that this one has applied. An entry in a log suffices, because
+    /// its member may learn of the commit only from this one.
+    fn is_held_by(&self, others: &[PastResponse]) -> bool {
         // A position alone proves nothing in a repeated term. A member that has got a snapshot has only positions.
-        let is_compared = others.is_empty() || others.iter().any(|other| !other.lacks_samples);
-        is_compared && others.iter().all(|other| !self.contradicts(other) && includes(other.near_applied, self.applied))
+        let is_compared = |other: &PastResponse| other.has_logged_applied || !other.lacks_samples;
+        let has_entries = |other: &PastResponse| other.has_logged_applied || includes(other.near_applied, self.applied);
+        (others.is_empty() || others.iter().any(is_compared))
+            && others.iter().all(|other| !self.contradicts(other) && has_entries(other))
     }
 
     /// Returns true if the other member has applied fewer entries of the same term. It is slow, or has lost them.
@@ -256,8 +260,8 @@ mod tests {
             assert_eq!((own.is_contained_in(&other), own.contradicts(&other)), (is_contained, is_other), "{other:?}");
             assert!(!Past { last: None, ..own.clone() }.is_contained_in(&other));
             let both = [PastResponse { lacks_samples: true, ..other.clone() }, other.clone()];
-            assert!(!own.is_applied_by(&both[..1]) && !own.is_ahead_of(&other));
-            assert_eq!(own.is_applied_by(&both), !is_other && near_applied.is_some_and(|found| found.term == 3));
+            assert!(!own.is_held_by(&both[..1]) && !own.is_ahead_of(&other));
+            assert_eq!(own.is_held_by(&both), !is_other && near_applied.is_some_and(|found| found.term == 3));
             assert!(!own.is_contained_in(&PastResponse { has_other_entries: true, ..other }));
         }
     }
@@ -308,6 +312,17 @@ mod tests {
         assert!(!is_shared_with(&[whole, &[(3, 5)]], 3, |_| ()).await);
         assert!(!is_shared_with(&[whole, snapshot], 3, |others| others[1].lineage = 8).await);
         assert!(!is_shared_with(&[whole, snapshot], 3, |others| others[0].has_other_entries = true).await);
+    }
+
+    #[tokio::test]
+    async fn a_member_that_has_the_entries_only_in_its_log_counts() {
+        let behind: &[_] = &[(2, 4)];
+        let log_first = |others: &mut [PastResponse]| others[0].has_logged_applied = true;
+        assert!(is_shared_with(&[behind], 3, log_first).await);
+
+        assert!(!is_shared_with(&[behind], 3, |_| ()).await);
+        assert!(!is_shared_with(&[behind], 5, log_first).await);
+        assert!(!is_shared_with(&[behind, &[(3, 5)]], 3, log_first).await);
     }
 
     #[test]

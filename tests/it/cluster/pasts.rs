@@ -75,6 +75,11 @@ impl Cluster {
 
 /// Returns a cluster whose members 1 and 2 have lost the key `lost`, which only the stopped member 0 has.
 fn with_lost_writes(flags: &[&str]) -> Cluster {
+    with_writes_lost_after(flags, |cluster| (0..2).for_each(|member| cluster.stop(member)))
+}
+
+/// Like [`with_lost_writes`]. `end` ends the members 0 and 1, which both have the key then.
+fn with_writes_lost_after(flags: &[&str], end: fn(&mut Cluster)) -> Cluster {
     let mut cluster = bank(flags);
     let old = cluster.dir.path().join("old");
     cluster.stop(1);
@@ -82,7 +87,7 @@ fn with_lost_writes(flags: &[&str]) -> Cluster {
     cluster.start_all();
     cluster.stop(2);
     (0..10).for_each(|_| _ = cluster.put(0, "lost", "value"));
-    (0..2).for_each(|member| cluster.stop(member));
+    end(&mut cluster);
     fs::rename(cluster.data_dir(1), cluster.dir.path().join("newer")).unwrap();
     fs::rename(&old, cluster.data_dir(1)).unwrap();
     (1..3).for_each(|member| cluster.spawn(member));
@@ -312,6 +317,15 @@ fn stays_out_and_becomes_the_cluster(mut cluster: Cluster) {
 fn a_member_with_lost_writes_returns_by_itself_with_the_other_copy_of_them() {
     returns_with_the_other_copy(with_lost_writes(&[]));
     returns_with_the_other_copy(with_repeated_term(&[], 20));
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_member_with_lost_writes_returns_with_a_copy_that_has_them_only_in_its_log() {
+    returns_with_the_other_copy(with_writes_lost_after(&["--backend-batch-interval=1h"], |cluster| {
+        cluster.kill(1);
+        cluster.stop(0);
+    }));
 }
 
 fn returns_with_the_other_copy(mut cluster: Cluster) {
