@@ -191,6 +191,13 @@ impl Leadership {
         voter_sets.all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
     }
 
+    /// Returns the term in which `leader` was elected, or `None` if the library has moved on. The term of this member
+    /// can be later, because it rises before the vote is stored and reported.
+    pub(super) fn term_of(&self, leader: u64) -> Option<u64> {
+        let vote = self.raft.server_metrics().borrow_watched().vote;
+        (vote.committed && vote.leader_id.voted_for == leader).then_some(vote.leader_id.term)
+    }
+
     /// Returns the error for a request that no leader has accepted before its deadline.
     pub(super) fn timeout_error(&self) -> ApiError {
         if self.leader.borrow().is_none() { ApiError::NoLeader } else { ApiError::Timeout }

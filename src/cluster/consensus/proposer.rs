@@ -441,7 +441,7 @@ async fn forward(
     forwarded: &ForwardedBatches,
     batch: &ProposalBatch,
 ) -> Result<Attempt, ApiError> {
-    let term = leadership.status.term();
+    let Some(term) = leadership.term_of(leader) else { return Ok(Attempt::Lost) };
     let wait = forwarded.add(batch.clone(), term);
     let request = ForwardRequest { term, batch: batch.encoded().clone(), from: leadership.status.member_id };
     let request = control_request::Request::Forward(request);

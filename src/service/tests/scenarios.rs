@@ -215,6 +215,20 @@ fn a_planned_handover_delays_a_write_by_less_than_100_ms() {
 }
 
 #[test]
+fn a_write_that_misses_the_former_leader_during_a_vote_reaches_the_next_one() {
+    scenario(3, async |cluster, leader, followers| {
+        let (former, term) = (leader.id, leader.consensus.term());
+        let (target, voter) = (followers[0].id, &followers[1]);
+        voter.sync_time.send_replace(ELECTION_TIMEOUT / 5);
+        spawn(async move { leader.consensus.transfer_leadership(target).await });
+        cluster.run_until("the vote begins", || (voter.consensus.term() > term).then_some(())).await;
+        assert_eq!(voter.consensus.status().leader, former);
+        cluster.network.lock().cut.insert((voter.id, former));
+        voter.put("key", "new").await.unwrap();
+    });
+}
+
+#[test]
 fn a_replaced_leader_revokes_no_renewed_lease() {
     scenario(3, async |cluster, leader, followers| {
         let lease = leader.grant().await.unwrap();
